@@ -77,9 +77,12 @@ pub fn dispatch(cli: Cli) -> Result<()> {
             options.node.as_deref(),
             options.force,
         )?),
-        Command::Dead(options) => {
-            print_line(&dead::run(&root, &options.node, std::io::stdin().lock())?)
-        }
+        Command::Dead(options) => print_line(&dead::run(
+            &root,
+            &options.node,
+            options.dry_run,
+            std::io::stdin().lock(),
+        )?),
         Command::Thaw => print_line(&thaw::run(&root, std::io::stdin().lock())?),
         Command::RivalChunks(options) => cli::rival_chunks::run(&root, &options),
         Command::Release => print_line(&switch::release(&root)?),

@@ -42,4 +42,7 @@ pub struct WitnessArgs {
 pub struct DeadArgs {
     /// Name of the node that is off
     pub node: String,
+    /// Only print the plan
+    #[arg(long)]
+    pub dry_run: bool,
 }

@@ -55,21 +55,7 @@ Examples:
     /// chunk's only copy. Until `off` it accepts no guests, raises no alarm and is not removed;
     /// then its guests come back. Needs root.
     #[command(after_long_help = after_help(&["cias maintenance on", "cias maintenance off", "cias maintenance on --site"]))]
-    Maintenance {
-        /// Whether it begins or ends
-        state: OnOff,
-        /// Another node than this one, which may be unreachable; `on` only marks it
-        node: Option<String>,
-        /// The whole site, for work on a switch: no guest moves or is frozen, and the watchers
-        /// pause
-        #[arg(long, conflicts_with_all = ["node", "force"])]
-        site: bool,
-        /// Begin although this node has the only copy of a chunk, or Ceph cannot spare it
-        #[arg(long)]
-        force: bool,
-        #[command(flatten)]
-        output: OutputArgs,
-    },
+    Maintenance(MaintenanceArgs),
     /// Evacuate this node, and leave the cluster for good
     ///
     /// Moves the node's guests and the Master's role, waits until its chunks are on other nodes,
@@ -246,6 +232,26 @@ pub struct ConfirmArgs {
 }
 
 #[derive(Debug, Args)]
+pub struct MaintenanceArgs {
+    /// Whether it begins or ends
+    state: OnOff,
+    /// Another node than this one, which may be unreachable; `on` only marks it
+    node: Option<String>,
+    /// The whole site, for work on a switch: no guest moves or is frozen, and the watchers
+    /// pause
+    #[arg(long, conflicts_with_all = ["node", "force"])]
+    site: bool,
+    /// Begin although this node has the only copy of a chunk, or Ceph cannot spare it
+    #[arg(long)]
+    force: bool,
+    /// Only print where the guests would go
+    #[arg(long, conflicts_with = "site")]
+    dry_run: bool,
+    #[command(flatten)]
+    output: OutputArgs,
+}
+
+#[derive(Debug, Args)]
 pub struct RepairArgs {
     /// Only these files or directories below /mnt/mfs
     #[arg(value_name = "PATH")]
@@ -292,24 +298,15 @@ pub(super) fn dispatch(root: &Sysroot, operation: OperationCommand) -> Result<()
             patient,
             output,
         } => run_doctor(root, fix, patient, output),
-        OperationCommand::Maintenance {
-            state,
-            node,
-            site,
-            force,
-            output,
-        } => run("maintenance", output, &|local_node| match (state, site) {
-            (OnOff::On, false) => maintenance::begin(local_node, node.as_deref(), force),
-            (OnOff::Off, false) => maintenance::end(local_node, node.as_deref()),
-            (OnOff::On, true) => site_maintenance::begin(local_node),
-            (OnOff::Off, true) => site_maintenance::end(local_node),
+        OperationCommand::Maintenance(args) => run("maintenance", args.output, &|local_node| {
+            run_maintenance(local_node, &args)
         }),
         OperationCommand::Leave {
             mail,
             stay,
             confirm,
         } => run("leave", confirm.output, &|local_node| {
-            leave::run(local_node, mail.clone(), stay, confirm.confirmation())
+            leave::run(local_node, mail.clone(), stay, confirm.confirmation(), None)
         }),
         OperationCommand::Remove { node, confirm } => {
             run("remove", confirm.output, &|local_node| {
@@ -375,6 +372,21 @@ pub(super) fn dispatch(root: &Sysroot, operation: OperationCommand) -> Result<()
         OperationCommand::Obey => serve_request(root),
         OperationCommand::Consult => doctor::serve_request(root),
         OperationCommand::AwaitVerdict => rejoin::wait_for_membership_verdict(root),
+    }
+}
+
+fn run_maintenance(local_node: &LocalNode, args: &MaintenanceArgs) -> Result<OperationReport> {
+    let node = args.node.as_deref();
+    let confirmation = if args.dry_run {
+        Confirmation::DryRun
+    } else {
+        Confirmation::AssumeYes
+    };
+    match (args.state, args.site) {
+        (OnOff::On, false) => maintenance::begin(local_node, node, args.force, confirmation),
+        (OnOff::Off, false) => maintenance::end(local_node, node, confirmation),
+        (OnOff::On, true) => site_maintenance::begin(local_node),
+        (OnOff::Off, true) => site_maintenance::end(local_node),
     }
 }
 

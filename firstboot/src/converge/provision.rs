@@ -8,8 +8,8 @@ use cias_site::Site;
 
 use super::network::NetworkSettingsStep;
 use super::network::mtu::MtuCheckStep;
-use super::site_file::{self, DeferredDataDisks, TakeSiteFile};
 use super::rejoin::RestoreSettingsStep;
+use super::site_file::{self, DeferredDataDisks, TakeSiteFile};
 use crate::cluster::address_conflict::AddressConflictStep;
 use crate::cluster::create::CreateClusterStep;
 use crate::cluster::join::JoinClusterStep;

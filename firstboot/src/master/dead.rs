@@ -4,17 +4,26 @@ use std::io::BufRead;
 use std::net::Ipv4Addr;
 
 use anyhow::{Context, Result};
+use cias_guests::{GuestMove, Intent, MoveMethod, Plan};
 use cias_host::outcome::ErrorClass;
 use cias_host::system::Sysroot;
 use cias_platform::cluster::conf;
+use cias_platform::guests::ha;
 use cias_platform::{command, pmxcfs};
 use cias_site::{Site, installed};
 
 use super::elector::view::ElectorView;
+use super::guests::{absence, archive, inventory};
 use super::{MASTER_LOG, rpc};
+use crate::services::gateway;
 
 /// Declares `node` dead to the Master. The administrator confirms by typing its name again.
-pub fn run(root: &Sysroot, node: &str, mut input: impl BufRead) -> Result<String> {
+pub fn run(
+    root: &Sysroot,
+    node: &str,
+    is_dry_run: bool,
+    mut input: impl BufRead,
+) -> Result<String> {
     command::logged(root, "cias dead", MASTER_LOG, |_| {
         let site = installed::load(root)?;
         pmxcfs::require_mounted(root)?;
@@ -28,15 +37,30 @@ pub fn run(root: &Sysroot, node: &str, mut input: impl BufRead) -> Result<String
                     nodes.join(", ")
                 ))
             })?;
-        let master = ElectorView::read_fresh(root).and_then(|view| view.leader()?.1.address);
-        let master = master.ok_or_else(|| {
-            ErrorClass::TryLater.error("no elected Master is heard: `cias status` shows why")
-        })?;
+        let view = ElectorView::read_fresh(root);
+        let master = view.as_ref().and_then(|view| view.leader()?.1.address);
+        let (Some(view), Some(master)) = (view, master) else {
+            return Err(
+                ErrorClass::TryLater.error("no elected Master is heard: `cias status` shows why")
+            );
+        };
+        if view.is_reachable(name) {
+            return Err(refused(&format!("{name} is heard")));
+        }
 
+        let plan = plan_failover(root, &site, &view, name)?;
+        let lines = [
+            describe_plan(root, &plan, name),
+            Vec::from_iter(warn_if_unheard(&view, name)),
+        ]
+        .concat()
+        .join("\n");
+        if is_dry_run {
+            return Ok(lines);
+        }
+        eprintln!("{}", cias_host::text::lines(&lines));
         eprintln!(
-            "The virtual machines that ran on {name}, and all guests that start at its boot, are started on other nodes.\n\
-             Those with a disk on {name} are RESTORED from their last backup, without the changes since.\n\
-             If it is only cut off, they RUN TWICE AND DESTROY THEIR DISKS. Make sure that it is off.\n\
+            "If {name} is only cut off, its guests RUN TWICE AND DESTROY THEIR DISKS. Make sure that it is off.\n\
              Type its name to go on:"
         );
         let mut typed = String::new();
@@ -48,11 +72,66 @@ pub fn run(root: &Sysroot, node: &str, mut input: impl BufRead) -> Result<String
             )));
         }
 
-        declare_dead(&site, master, name)?;
+        declare_dead(&site, master, name, &plan)?;
         Ok(format!(
             "the Master takes the guests of {name} within a minute; a mail and its {MASTER_LOG} show where they run"
         ))
     })
+}
+
+fn plan_failover(root: &Sysroot, site: &Site, view: &ElectorView, name: &str) -> Result<Plan> {
+    let mut inventory =
+        inventory::of_dead_node(root, view, name, gateway::recorded_vm(root, site)?)?;
+    let managed_by_ha = ha::managed_guests(root);
+    inventory
+        .guests
+        .retain(|guest| !managed_by_ha.contains(&guest.config.id));
+    for guest in &mut inventory.guests {
+        inventory::look_up_archive(root, guest);
+    }
+    Ok(cias_guests::plan(&inventory, &Intent::FailOver))
+}
+
+fn describe_plan(root: &Sysroot, plan: &Plan, name: &str) -> Vec<String> {
+    let mut lines: Vec<String> = plan
+        .moves
+        .iter()
+        .map(|planned| describe_move(root, planned))
+        .collect();
+    for refusal in &plan.refusals {
+        lines.push(format!(
+            "guest {} STAYS DOWN: {}",
+            refusal.id,
+            refusal.why()
+        ));
+    }
+    if lines.is_empty() {
+        lines.push(format!("{name} has no guest for the Master to start"));
+    }
+    lines
+}
+
+/// A warning for a plan that may lack guests which the Master knows of.
+pub(crate) fn warn_if_unheard(view: &ElectorView, name: &str) -> Option<String> {
+    let is_unheard = !view.is_master && absence::last_running_guests(view, name).is_none();
+    is_unheard.then(|| format!("this node does not know which guests ran on {name}: to start more than those that start at boot, run the command on the Master"))
+}
+
+/// The line of a plan for a guest of a dead node.
+pub(crate) fn describe_move(root: &Sysroot, planned: &GuestMove) -> String {
+    let GuestMove { id, to, .. } = planned;
+    let state = if planned.stays_off {
+        "stays off"
+    } else {
+        "starts"
+    };
+    match &planned.method {
+        MoveMethod::Restore(path) => format!(
+            "guest {id} is RESTORED on {to} from {}, or from an older archive if that is unusable, and {state}",
+            archive::path_with_age(root, path)
+        ),
+        _ => format!("guest {id} goes to {to} with its own disks, and {state}"),
+    }
 }
 
 /// Is `typed` this node's name, with or without a domain?
@@ -66,9 +145,18 @@ fn refused(why: &str) -> anyhow::Error {
 }
 
 /// Declares to the Master that the node `name` is off. The Master refuses if it has signs of life.
-pub(crate) fn declare_dead(site: &Site, master: Ipv4Addr, name: &str) -> Result<()> {
-    let client = rpc::Client::connect(master, &site.secrets.key, &|_| true)?;
-    client.declare_dead(name)?.map_err(|why| refused(&why))
+/// Otherwise it makes those moves of the `shown` plan that start a guest.
+pub(crate) fn declare_dead(site: &Site, master: Ipv4Addr, name: &str, shown: &Plan) -> Result<()> {
+    let connect = || rpc::Client::connect(master, &site.secrets.key, &|_| true);
+    let reply = match connect()?.declare_dead(name, Some(shown)) {
+        Ok(reply) => reply,
+        // An earlier release closes the connection when it does not know a request.
+        Err(error) => {
+            log::warn!("the Master accepts no plan, and chooses the nodes by itself: {error:#}");
+            connect()?.declare_dead(name, None)?
+        }
+    };
+    reply.map_err(|why| refused(&why))
 }
 
 /// Asks the Master to restore the guests that have a local disk on the unreachable node `name`, and

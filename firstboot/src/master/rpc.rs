@@ -10,6 +10,7 @@ use std::net::Ipv4Addr;
 
 use anyhow::{Result, anyhow};
 use cias_election::founder::MachineId;
+use cias_guests::Plan;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -28,6 +29,8 @@ enum Request {
     Manual(bool),
     Guests(MachineId),
     Dead(String),
+    /// Followed by a stream with the plan that the administrator has confirmed.
+    DeadWithPlan(String),
     Restore(String),
     Untouched(MachineId),
 }
@@ -47,7 +50,7 @@ pub(crate) trait Handler {
     fn guest_ownership(&self, node: MachineId) -> Result<OwnershipReply>;
 
     /// On the Master: counts the node `name` as powered off.
-    fn declare_dead(&self, name: &str) -> Result<()>;
+    fn declare_dead(&self, name: &str, shown: Option<Plan>) -> Result<()>;
 
     /// On the Master: restores the guests that have a local disk on the node `name`, if that is
     /// due.
@@ -67,7 +70,15 @@ pub(crate) fn serve(handler: &impl Handler, channel: &mut RpcChannel) -> Result<
         },
         Request::Manual(is_manual) => reply(channel, handler.set_manual_priority(is_manual)),
         Request::Guests(node) => reply(channel, handler.guest_ownership(node)),
-        Request::Dead(name) => reply(channel, handler.declare_dead(&name)),
+        Request::Dead(name) => reply(channel, handler.declare_dead(&name, None)),
+        Request::DeadWithPlan(name) => {
+            let mut json = Vec::new();
+            channel.receive_stream(&mut json)?;
+            reply(
+                channel,
+                handler.declare_dead(&name, Some(serde_json::from_slice(&json)?)),
+            )
+        }
         Request::Restore(name) => reply(channel, handler.restore_local_guests(&name)),
         Request::Untouched(node) => reply(channel, handler.confirm_no_guest_taken(node)),
     }
@@ -124,8 +135,15 @@ impl<'a> Client<'a> {
     }
 
     /// The outer error is a failure of the connection, and the inner one the Master's refusal.
-    pub(crate) fn declare_dead(mut self, name: &str) -> Result<Reply<()>> {
-        self.exchange(&Request::Dead(name.to_owned()))
+    pub(crate) fn declare_dead(mut self, name: &str, shown: Option<&Plan>) -> Result<Reply<()>> {
+        let Some(plan) = shown else {
+            return self.exchange(&Request::Dead(name.to_owned()));
+        };
+        self.channel
+            .send_json(&Request::DeadWithPlan(name.to_owned()))?;
+        self.channel
+            .send_stream(serde_json::to_vec(plan)?.as_slice())?;
+        self.channel.receive_json()
     }
 
     pub(crate) fn restore_local_guests(mut self, name: &str) -> Result<()> {

@@ -20,7 +20,7 @@ use crate::cluster::peers::{self, ClusterPeer};
 use crate::cluster::site_file::changes::{changed_keys, delayed_effects, require_same_role};
 use crate::cluster::site_file::{self, PREVIOUS_SITE_FILE};
 use crate::converge::provision;
-use crate::services::{keepalived, storage};
+use crate::services::{gateway, keepalived, storage};
 use crate::state::journal;
 use crate::state::role::MasterRole;
 
@@ -145,6 +145,9 @@ pub(super) fn compare_site_file(local_node: &LocalNode, text: &str) -> Result<Si
     let current = cias_site::load_on_node(&root.path(installed::SITE_FILE))?.site;
     let mut keys = changed_keys(&current, &new)?;
     require_same_role(local_node.system, &current, &new)?;
+    if current.gateway.is_none() && new.gateway.is_some() {
+        gateway::require_free_id(root)?;
+    }
 
     // An earlier run may have been interrupted after it installed the file, but before keepalived
     // got the new virtual router ID.

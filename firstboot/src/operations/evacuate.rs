@@ -1,36 +1,36 @@
 //! Evacuates a live node: its guests and the Master's role move to other nodes.
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::Result;
+use cias_guests::{Guest, GuestMove, GuestState, Intent, Inventory, MoveMethod, Plan};
 use cias_host::files;
 use cias_host::outcome::ErrorClass;
 use cias_machine::facts::disks::format_gigabytes;
 use cias_platform::cluster::members::Members;
-use cias_platform::cluster::{conf, durability, ha_fencing};
+use cias_platform::cluster::{conf, ha_fencing};
 use cias_platform::guests::config::GuestConfig;
 use cias_platform::guests::{GuestKind, commands, config, ha, local};
 
 use super::local_node::{LocalNode, refused};
 use super::migration::MigrationCheck;
+use super::moving;
 use super::report::OperationReport;
-use super::request::{self, GuestArrival, PlannedMigration};
-use super::{guest_sync, ha_manager};
+use super::request::{self, PlannedMigration};
 use crate::cluster::peers;
 use crate::master::elector::view::ElectorView;
-use crate::master::guests::move_steps::DISK_COPY_TIMEOUT;
-use crate::master::guests::placement::ClusterCapacity;
-use crate::master::guests::{ha_resources, migration_target, move_steps};
-use crate::master::{failover, switch};
+use crate::master::guests::inventory::{self, Targets};
+use crate::master::guests::restore::DISK_COPY_TIMEOUT;
+use crate::master::guests::{control, executor, migration_target};
+use crate::master::switch;
 use crate::services::backup::from_peer;
 use crate::services::moosefs::diskless::is_diskless;
 use crate::services::storage::schedule::BackupStorages;
 
-/// Records the running migration. After a crash, nothing else would restart a guest that was shut
-/// down for it.
-const MIGRATION_IN_PROGRESS: &str = "/var/lib/cias/trip.json";
+/// Where earlier releases record the migration of a running guest.
+const EARLIER_MIGRATION: &str = "/var/lib/cias/trip.json";
 
 const GIGABIT_BYTES_PER_SECOND: u64 = 100_000_000;
 
@@ -38,7 +38,7 @@ const GIGABIT_BYTES_PER_SECOND: u64 = 100_000_000;
 pub(crate) struct Evacuation {
     /// The next Master, if this node is the present one.
     successor: Option<String>,
-    pub(crate) migrations: Vec<PlannedMigration>,
+    pub(crate) guests: Plan,
     /// The plan as it is shown.
     pub(crate) plan: OperationReport,
 }
@@ -57,9 +57,9 @@ pub(crate) fn size_and_duration(bytes: u64) -> String {
 }
 
 /// The voter with the highest priority among the nodes that accept guests.
-fn choose_successor(view: &ElectorView, capacity: &ClusterCapacity) -> Result<String> {
+fn choose_successor(view: &ElectorView, inventory: &Inventory) -> Result<String> {
     let candidates = view.reachable().filter(|(id, status)| {
-        view.is_voter(*id) && status.priority > 0 && capacity.free_mib.contains_key(&status.name)
+        view.is_voter(*id) && status.priority > 0 && inventory.nodes.contains_key(&status.name)
     });
     let best = candidates.max_by_key(|(_, status)| (status.priority, Reverse(status.address)));
     best.map(|(_, status)| status.name.clone()).ok_or_else(|| {
@@ -68,9 +68,13 @@ fn choose_successor(view: &ElectorView, capacity: &ClusterCapacity) -> Result<St
 }
 
 impl Evacuation {
-    /// Finds a node for each running guest, the largest first. Stopped guests move only with
-    /// `include_stopped`. Refuses if any of them cannot move.
-    pub(crate) fn plan(local_node: &LocalNode, include_stopped: bool) -> Result<Self> {
+    /// Finds a node for each running guest. Stopped guests move only with `include_stopped`. Refuses
+    /// if any of them cannot move, or not as a plan has `shown`.
+    pub(crate) fn plan(
+        local_node: &LocalNode,
+        include_stopped: bool,
+        shown: Option<&Plan>,
+    ) -> Result<Self> {
         let root = local_node.root;
         let me = &local_node.identity.name;
         let view = local_node.wait_for_master()?;
@@ -84,89 +88,57 @@ impl Evacuation {
             )));
         }
 
-        let mut capacity =
-            failover::cluster_capacity(root, &view, &[], local_node.site.gateway_vm());
-        capacity.free_mib.remove(me);
+        let mut inventory = other_nodes(local_node, &view, Targets::WithLease)?;
         let mut successor = None;
-        if capacity.master == *me {
-            let name = choose_successor(&view, &capacity)?;
-            capacity.master.clone_from(&name);
-            successor = Some(name);
+        if inventory.master == *me {
+            inventory.master = choose_successor(&view, &inventory)?;
+            successor = Some(inventory.master.clone());
         }
 
-        let mut migrations = Vec::new();
-        let mut plan = OperationReport::default();
-        let (guests, strays) = own_guests(local_node)?;
-        for id in strays {
-            plan.follow_ups.push(format!(
-                "guest {id} runs here but belongs to another node: `cias doctor` shows more"
-            ));
-        }
-        for guest in guests
-            .iter()
-            .filter(|guest| include_stopped || guest.is_running)
-        {
-            let id = guest.id;
-            let check = guest.inspect(local_node)?;
-            let target = if check.obstacles.is_empty() {
-                choose_target(local_node, &mut capacity, guest, &check)?
-            } else {
-                Err(check.obstacles.clone())
-            };
-
-            match target {
-                Ok(to) => {
-                    let downtime = match (guest.is_running, check.is_live) {
-                        (true, true) => "while it runs",
-                        (true, false) => "and is SHUT DOWN meanwhile",
-                        (false, _) => "and stays off",
-                    };
-                    plan.steps.push(format!(
-                        "guest {id} goes to {to} {downtime}: {}",
-                        size_and_duration(check.bytes)
-                    ));
-                    migrations.push(PlannedMigration {
-                        id,
-                        kind: guest.config.kind,
-                        to,
-                    });
-                }
-                Err(reasons) => {
-                    plan.follow_ups.extend(
-                        reasons
-                            .iter()
-                            .map(|why| format!("guest {id} cannot move: {why}")),
-                    );
-                }
+        let mut problems = Vec::new();
+        let mut bytes_to_copy = BTreeMap::new();
+        for kind in GuestKind::ALL {
+            let running = local::running_guests(local_node.system, kind)?;
+            let owned = config::guests_of_node(root, me, kind)?;
+            for id in running.difference(&owned) {
+                problems.push(format!(
+                    "guest {id} runs here but belongs to another node: `cias doctor` shows more"
+                ));
+            }
+            for id in owned
+                .into_iter()
+                .filter(|id| include_stopped || running.contains(id))
+            {
+                let (guest, bytes) = inspect_guest(local_node, kind, id, running.contains(&id))?;
+                inventory.guests.push(guest);
+                bytes_to_copy.insert(id, bytes);
             }
         }
 
-        if !plan.follow_ups.is_empty() {
-            return Err(refused(plan.follow_ups.join("; ")));
-        }
+        let guests = plan_migrations(local_node, inventory, &Intent::Evacuate, shown)?;
+        problems.extend(describe_refusals(&guests));
+        require_none(&problems)?;
+
+        let lines = guests
+            .moves
+            .iter()
+            .map(|planned| describe(planned, bytes_to_copy[&planned.id]));
+        let mut plan = OperationReport::from_steps(lines);
         if let Some(successor) = &successor {
             plan.steps.push(format!("{successor} becomes the Master"));
         }
         Ok(Self {
             successor,
-            migrations,
+            guests,
             plan,
         })
     }
 
     /// Moves the guests one by one, and then the Master's role.
     pub(crate) fn execute(&self, local_node: &LocalNode) -> Result<OperationReport> {
-        finish_last_migration(local_node)?;
         let mut done = OperationReport::default();
-
-        for migration in &self.migrations {
-            if Some(migration.id) == local_node.site.gateway_vm() && migration.kind == GuestKind::Vm
-            {
-                refresh_gateway_archives(local_node, migration.id)?;
-            }
-            migrate_guest(local_node, migration)?;
-            done.steps
-                .push(format!("guest {} is on {}", migration.id, migration.to));
+        for shown in &self.guests.moves {
+            done.steps.extend(self.migrate_as_shown(local_node, shown)?);
         }
 
         if let Some(successor) = &self.successor {
@@ -176,146 +148,195 @@ impl Evacuation {
         switch::release(local_node.root)?;
         Ok(done)
     }
-}
 
-/// A guest of this node.
-struct OwnGuest {
-    id: u32,
-    config: GuestConfig,
-    /// The guest runs, or was shut down for a migration that was interrupted.
-    is_running: bool,
-    /// The guest's migration was interrupted, which explains a lock on it.
-    is_resumed: bool,
-}
+    /// Checks a move again, because hours may have passed since the plan, and makes it. Returns a
+    /// line for the report, unless the guest has left by other means.
+    fn migrate_as_shown(
+        &self,
+        local_node: &LocalNode,
+        shown: &GuestMove,
+    ) -> Result<Option<String>> {
+        let GuestMove { id, kind, .. } = *shown;
+        if config::find_guest(local_node.root, id)?.is_none_or(|(owner, _)| owner != shown.from) {
+            return Ok(None);
+        }
+        if local_node.gateway_vm()? == Some(id) {
+            refresh_gateway_archives(local_node, id)?;
+        }
 
-impl OwnGuest {
-    /// What migrating this guest involves, and everything that prevents it.
-    fn inspect(&self, local_node: &LocalNode) -> Result<MigrationCheck> {
-        let mut check = MigrationCheck::inspect(
-            local_node.system,
-            &local_node.identity.name,
-            self.id,
-            &self.config,
-            self.is_running,
+        let mut inventory = other_nodes(
+            local_node,
+            &local_node.wait_for_master()?,
+            Targets::Reachable,
         )?;
-        if conf::rgmanager_guests(local_node.root).contains(&self.id) {
-            check
-                .obstacles
-                .push("rgmanager decides where it runs: move it with `clusvcadm`".to_owned());
+        if let Some(successor) = &self.successor {
+            inventory.master.clone_from(successor);
         }
-        if ha::ha_manager_guests(local_node.root).contains(&self.id)
-            && let Some(operation) = ha_fencing::disarmed_by(local_node.root)
-        {
-            check.obstacles.push(format!(
-                "only ha-manager may move it, which {operation} has disarmed: end that first"
-            ));
-        }
-        if !self.config.lock.is_empty() && !self.is_resumed {
-            let lock = &self.config.lock;
-            check.obstacles.push(format!(
-                "it is locked by a {lock}: wait for its end, or ask `cias doctor`"
-            ));
-        }
-        Ok(check)
+        let is_running = control::is_running(local_node.system, kind, id)?;
+        let (guest, _) = inspect_guest(local_node, kind, id, is_running)?;
+        inventory.guests.push(guest);
+        let checked =
+            plan_migrations(local_node, inventory, &Intent::Evacuate, Some(&self.guests))?;
+        require_none(&describe_refusals(&checked))?;
+
+        moving::report_line(local_node, &moving::execute(local_node, shown)?).map(Some)
     }
 }
 
-/// Returns this node's guests, the gateway VM first and then by size, and the IDs of stray guests,
-/// which run here but belong to another node.
-fn own_guests(local_node: &LocalNode) -> Result<(Vec<OwnGuest>, BTreeSet<u32>)> {
+fn other_nodes(local_node: &LocalNode, view: &ElectorView, targets: Targets) -> Result<Inventory> {
+    let root = local_node.root;
+    let mut inventory = inventory::of_nodes(root, view, targets)?;
+    inventory.nodes.remove(&local_node.identity.name);
+    if root.try_exists(&peers::maintenance_marker(&inventory.master))? {
+        inventory.nodes.remove(&inventory.master);
+    }
+    Ok(inventory)
+}
+
+/// Ends the moves to and from this node that are under way, so that a plan finds all guests at rest.
+pub(super) fn finish_earlier_moves(local_node: &LocalNode) -> Result<()> {
     let root = local_node.root;
     let me = &local_node.identity.name;
-    let resumed = root
-        .read_json::<PlannedMigration>(MIGRATION_IN_PROGRESS)
-        .map(|migration| migration.id);
+    moving::finish_interrupted(local_node, |planned| {
+        planned.from == *me || planned.to == *me
+    })?;
+    moving::wait_for_automatic_moves(local_node)?;
 
-    let mut guests = Vec::new();
-    let mut strays = BTreeSet::new();
-    for kind in GuestKind::ALL {
-        let running = local::running_guests(local_node.system, kind)?;
-        let owned = config::guests_of_node(root, me, kind)?;
-        strays.extend(
-            running
-                .difference(&owned)
-                .filter(|id| resumed != Some(**id)),
+    // That record may be months old, and the administrator may have stopped the guest since.
+    if let Some(PlannedMigration { id, .. }) = root.try_read_json(EARLIER_MIGRATION)? {
+        log::warn!(
+            "an earlier release did not finish migrating guest {id}: start it if it should run"
         );
-        for id in owned {
-            let config = GuestConfig::read(root, &kind.config_file(me, id))?;
-            let is_resumed = resumed == Some(id);
-            guests.push(OwnGuest {
-                id,
-                config,
-                is_running: running.contains(&id) || is_resumed,
-                is_resumed,
-            });
-        }
+        files::remove(&root.path(EARLIER_MIGRATION))?;
     }
-
-    let gateway = local_node.site.gateway_vm();
-    guests.sort_by_key(|guest| (Some(guest.id) != gateway, Reverse(guest.config.memory_mib)));
-    Ok((guests, strays))
+    Ok(())
 }
 
-/// Reserves memory for a guest on the best node that can take it, or returns why each node cannot.
-fn choose_target(
+/// A guest of this node with all that prevents its migration, and the bytes which that copies.
+fn inspect_guest(
     local_node: &LocalNode,
-    capacity: &mut ClusterCapacity,
-    guest: &OwnGuest,
-    check: &MigrationCheck,
-) -> Result<Result<String, Vec<String>>> {
-    let memory = if guest.is_running {
-        guest.config.memory_mib
+    kind: GuestKind,
+    id: u32,
+    is_running: bool,
+) -> Result<(Guest, u64)> {
+    let root = local_node.root;
+    let me = &local_node.identity.name;
+    let config = GuestConfig::read(root, &kind.config_file(me, id))?;
+    let check = MigrationCheck::inspect(local_node.system, me, id, &config, is_running)?;
+
+    let mut obstacles = check.obstacles;
+    if conf::rgmanager_guests(root).contains(&id) {
+        obstacles.push("rgmanager decides where it runs: move it with `clusvcadm`".to_owned());
+    }
+    if ha::ha_manager_guests(root).contains(&id)
+        && let Some(operation) = ha_fencing::disarmed_by(root)
+    {
+        obstacles.push(format!(
+            "only ha-manager may move it, which {operation} has disarmed: end that first"
+        ));
+    }
+    if executor::is_under_way(root, id)? {
+        obstacles.push("it is being moved just now: wait for the end".to_owned());
+    } else if !config.lock.is_empty() {
+        obstacles.push(format!(
+            "it is locked by a {}: wait for its end, or ask `cias doctor`",
+            config.lock
+        ));
+    }
+
+    let state = if is_running {
+        GuestState::Running
     } else {
-        0
+        GuestState::Stopped
     };
-    let mut candidates = capacity.clone();
-    let mut reasons = Vec::new();
-    loop {
-        let to = match candidates.reserve(guest.id, memory) {
-            Ok(to) => to,
-            Err(why) if reasons.is_empty() => return Ok(Err(vec![why.to_owned()])),
-            Err(_) => return Ok(Err(reasons)),
-        };
-        let free = candidates.free_mib.remove(&to).unwrap_or_default();
+    let guest = Guest {
+        is_gateway: local_node.gateway_vm()? == Some(id),
+        storages: check.storages,
+        obstacles,
+        can_migrate_live: check.is_live,
+        ..Guest::new(config, me, state)
+    };
+    Ok((guest, check.bytes))
+}
 
-        if let Some(reason) = objection_to_target(local_node, guest, check, &to)? {
-            reasons.push(reason);
-        } else {
-            capacity.free_mib.insert(to.clone(), free);
-            return Ok(Ok(to));
+/// Plans until no target objects. Asking one takes a login, so only those of a plan are asked.
+fn plan_migrations(
+    local_node: &LocalNode,
+    mut inventory: Inventory,
+    intent: &Intent,
+    shown: Option<&Plan>,
+) -> Result<Plan> {
+    let mut asked = BTreeSet::new();
+    loop {
+        let plan = match shown {
+            Some(shown) => cias_guests::replan(&inventory, intent, shown),
+            None => cias_guests::plan(&inventory, intent),
+        };
+
+        let mut is_accepted = true;
+        for guest in &mut inventory.guests {
+            let Some(planned) = plan.move_of(guest.config.id) else {
+                continue;
+            };
+            let is_new = asked.insert((planned.id, planned.to.clone()));
+            if is_new && let Some(objection) = objection_of_target(local_node, planned)? {
+                guest.objections.insert(planned.to.clone(), objection);
+                is_accepted = false;
+            }
+        }
+        if is_accepted {
+            return Ok(plan);
         }
     }
 }
 
-/// Why a guest cannot go to this node.
-fn objection_to_target(
-    local_node: &LocalNode,
-    guest: &OwnGuest,
-    check: &MigrationCheck,
-    to: &str,
-) -> Result<Option<String>> {
-    if let Some(storage) = check.storage_missing_on(to) {
-        return Ok(Some(format!(
-            "its storage {storage} is not available on {to}"
-        )));
-    }
+fn objection_of_target(local_node: &LocalNode, planned: &GuestMove) -> Result<Option<String>> {
+    let GuestMove {
+        id, kind, from, to, ..
+    } = planned;
     if !Members::read(local_node.root)?.is_some_and(|members| members.is_online(to)) {
         return Ok(Some(format!("{to} is offline in Proxmox VE")));
     }
-
     let target = peers::find(local_node.root, to)?;
-    match migration_target::check(
-        local_node.system,
-        guest.config.kind,
-        guest.id,
-        &local_node.identity.name,
-        &target,
-    ) {
+    match migration_target::check(local_node.system, *kind, *id, from, &target) {
         Err(error) if ErrorClass::of(&error) == ErrorClass::Refused => {
             Ok(Some(format!("{error:#}")))
         }
         checked => checked.map(|()| None),
     }
+}
+
+fn describe(planned: &GuestMove, bytes: u64) -> String {
+    let downtime = if planned.stays_off {
+        "and stays off"
+    } else if planned.method == MoveMethod::MigrateLive {
+        "while it runs"
+    } else {
+        "and is SHUT DOWN meanwhile"
+    };
+    format!(
+        "guest {} goes to {} {downtime}: {}",
+        planned.id,
+        planned.to,
+        size_and_duration(bytes)
+    )
+}
+
+fn describe_refusals(plan: &Plan) -> Vec<String> {
+    let mut lines = Vec::new();
+    for refusal in &plan.refusals {
+        for why in &refusal.reasons {
+            lines.push(format!("guest {} cannot move: {why}", refusal.id));
+        }
+    }
+    lines
+}
+
+fn require_none(problems: &[String]) -> Result<()> {
+    if problems.is_empty() {
+        return Ok(());
+    }
+    Err(refused(problems.join("; ")))
 }
 
 /// Backs the gateway VM up, and has each reachable node copy the archive to its own disk.
@@ -335,146 +356,41 @@ fn refresh_gateway_archives(local_node: &LocalNode, gateway: u32) -> Result<()> 
     Ok(())
 }
 
-/// Waits for the recorded migration to end, and starts its guest on whichever node has it now.
-fn finish_last_migration(local_node: &LocalNode) -> Result<()> {
-    let root = local_node.root;
-    let Some(PlannedMigration { id, kind, .. }) = root.read_json(MIGRATION_IN_PROGRESS) else {
-        return Ok(());
-    };
+/// The move of one guest of this node to a given node, and the bytes that it copies.
+fn plan_migration(local_node: &LocalNode, wanted: &PlannedMigration) -> Result<(GuestMove, u64)> {
+    let &PlannedMigration { id, kind, ref to } = wanted;
+    let is_running = control::is_running(local_node.system, kind, id)?;
+    let (guest, bytes) = inspect_guest(local_node, kind, id, is_running)?;
+    let inventory = inventory::for_target(local_node.root, guest, to)?;
 
-    let id_arg = id.to_string();
-    let is_migration = |argv: &[&str]| argv.windows(2).any(|pair| pair == ["migrate", &id_arg]);
-    local_node.wait_for("the last migration", DISK_COPY_TIMEOUT, || {
-        root.find_processes(is_migration).is_empty().then_some(())
-    })?;
-
-    if let Some(owner) = peers::all(root)
-        .iter()
-        .find(|peer| root.exists(&kind.config_file(&peer.name, id)))
-    {
-        let arrival = GuestArrival {
-            id,
-            kind,
-            archive: None,
-            should_start: true,
-        };
-        local_node.request(owner, request::ReceiveGuest(arrival))?;
-    }
-    files::remove(&root.path(MIGRATION_IN_PROGRESS))
+    let mut plan = plan_migrations(local_node, inventory, &Intent::MigrateTo(to.clone()), None)?;
+    let planned = plan
+        .moves
+        .pop()
+        .ok_or_else(|| refused(describe_refusals(&plan).join("; ")))?;
+    Ok((planned, bytes))
 }
 
-/// Migrates a guest of this node. A running guest runs afterwards too: here, if the migration
-/// failed.
-pub(crate) fn migrate_guest(local_node: &LocalNode, planned: &PlannedMigration) -> Result<()> {
-    let root = local_node.root;
-    let runner = local_node.system.runner;
-    let PlannedMigration { id, kind, to } = planned;
-    finish_last_migration(local_node)?;
-    if root.exists(&kind.config_file(to, *id)) {
+/// What [`migrate_guest`] would do.
+pub(super) fn describe_migration(
+    local_node: &LocalNode,
+    wanted: &PlannedMigration,
+) -> Result<String> {
+    let (planned, bytes) = plan_migration(local_node, wanted)?;
+    Ok(describe(&planned, bytes))
+}
+
+/// Migrates one guest of this node.
+pub(super) fn migrate_guest(local_node: &LocalNode, wanted: &PlannedMigration) -> Result<()> {
+    moving::finish_interrupted(local_node, |planned| planned.id == wanted.id)?;
+    if local_node
+        .root
+        .try_exists(&wanted.kind.config_file(&wanted.to, wanted.id))?
+    {
         return Ok(());
     }
 
-    let _ha_lock = ha_resources::lock(root)?;
-
-    // Check again: hours may have passed since the plan, and `cias maintenance off` makes no plan.
-    let config = GuestConfig::read(root, &kind.config_file(&local_node.identity.name, *id))?;
-    let is_running = local::running_guests(local_node.system, *kind)?.contains(id);
-    let guest = OwnGuest {
-        id: *id,
-        config,
-        is_running,
-        is_resumed: false,
-    };
-    let check = guest.inspect(local_node)?;
-    let mut obstacles = check.obstacles.clone();
-    obstacles.extend(objection_to_target(local_node, &guest, &check, to)?);
-    if !obstacles.is_empty() {
-        return Err(refused(format!(
-            "guest {id} cannot move: {}",
-            obstacles.join("; ")
-        )));
-    }
-
-    log::info!("guest {id} goes to {to}");
-    if ha::ha_manager_guests(root).contains(id) {
-        return ha_manager::migrate(local_node.system, planned);
-    }
-    if is_running {
-        files::write(
-            &root.path(MIGRATION_IN_PROGRESS),
-            serde_json::to_vec(planned)?,
-            0o600,
-        )?;
-        if !check.is_live {
-            runner.run(&commands::shut_down_or_kill(*kind, *id))?;
-        }
-    }
-    let migrate = if check.is_live {
-        commands::migrate_live(*kind, *id, to)
-    } else {
-        commands::migrate(*kind, *id, to)
-    };
-    let migrate = migrate.timeout(DISK_COPY_TIMEOUT);
-
-    // Where the configuration is afterwards decides, not the exit code.
-    let failure = migrate.failure(&runner.output(&migrate)?);
-    finish_last_migration(local_node)?;
-    ensure!(
-        root.exists(&kind.config_file(to, *id)),
-        "guest {id} has not gone to {to}, and is here as before: {failure}"
-    );
-    durability::sync_pmxcfs(root)?;
-
-    // The target has synced a running guest's disks before it started that guest.
-    if !is_running {
-        let arrival = GuestArrival {
-            id: *id,
-            kind: *kind,
-            archive: None,
-            should_start: false,
-        };
-        local_node.request(&peers::find(root, to)?, request::ReceiveGuest(arrival))?;
-    }
+    let (planned, _) = plan_migration(local_node, wanted)?;
+    moving::report_line(local_node, &moving::execute(local_node, &planned)?)?;
     Ok(())
-}
-
-/// Restores a guest on this node if need be, syncs its local disks, and starts it if asked to.
-pub(crate) fn receive_guest(local_node: &LocalNode, arrival: &GuestArrival) -> Result<()> {
-    let system = local_node.system;
-    let me = &local_node.identity.name;
-    let GuestArrival {
-        id,
-        kind,
-        archive,
-        should_start,
-    } = arrival;
-    if let Some(archive) = archive
-        && config::vm_owner(local_node.root, *id).is_none()
-    {
-        super::adopt::restore_for_older_master(local_node, *id, archive)?;
-    }
-
-    if local::running_guests(system, *kind)?.contains(id) {
-        return Ok(());
-    }
-
-    // A failed sync is reported, but must not keep the guest down.
-    let synced = guest_sync::sync_local_disks(local_node.root, &kind.config_file(me, *id))
-        .with_context(|| format!("guest {id} is on {me}, but its disks may be incomplete"));
-    if !should_start {
-        return synced;
-    }
-    let context = || format!("starting guest {id}");
-    match kind {
-        GuestKind::Vm | GuestKind::Lxc => {
-            move_steps::start(system, me, *id).with_context(context)?;
-        }
-        GuestKind::OpenVz => {
-            system
-                .runner
-                .run(&commands::start(*kind, *id))
-                .with_context(context)?;
-        }
-    }
-    synced
 }

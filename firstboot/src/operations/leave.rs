@@ -1,6 +1,7 @@
 //! `cias leave`: this node hands over its guests, role and chunks, and leaves the cluster for good.
 
 use anyhow::{Context, Result};
+use cias_guests::Plan;
 use cias_host::files;
 use cias_host::outcome::ErrorClass;
 use cias_platform::cluster::members::{self, Members};
@@ -8,7 +9,7 @@ use cias_platform::cluster::{conf, durability, ha_fencing, stack};
 use cias_platform::init;
 use cias_platform::pmxcfs::synthetic::LOCK_TIMEOUT;
 
-use super::evacuate::Evacuation;
+use super::evacuate::{self, Evacuation};
 use super::forget::remove_keys;
 use super::local_node::{Confirmation, LocalNode, confirm, refused};
 use super::report::OperationReport;
@@ -18,16 +19,19 @@ use super::{disarm, drain, maintenance, user_storage};
 use crate::cluster::enrol::keys::CLUSTER_AUTHORIZED_KEYS;
 use crate::cluster::peers::{self, ClusterPeer};
 use crate::cluster::{database, remote, root_keys};
+use crate::master::guests::{ha_manager, returned, set_aside};
 use crate::master::services::{self, StopReason};
 use crate::services::{backup, keepalived};
 use crate::state::pause::LEFT_MARKER;
 
-/// Leaves the cluster, and powers the server off unless it `stays_on`.
+/// Leaves the cluster, and powers the server off unless it `stays_on`. `cias remove` on another node
+/// has `shown` the plan for the guests already.
 pub fn run(
     local_node: &LocalNode,
     extra_recipient: Option<String>,
     stays_on: bool,
     confirmation: Confirmation,
+    shown: Option<&Plan>,
 ) -> Result<OperationReport> {
     let root = local_node.root;
     let name = &local_node.identity.name;
@@ -48,7 +52,11 @@ pub fn run(
     } else {
         require_others_can_carry_on(local_node)?;
         user_storage::require_node_unused(local_node, name)?;
-        let evacuation = Evacuation::plan(local_node, true)?;
+        require_no_copies_set_aside(local_node)?;
+        if confirmation != Confirmation::DryRun {
+            evacuate::finish_earlier_moves(local_node)?;
+        }
+        let evacuation = Evacuation::plan(local_node, true, shown)?;
         let drain_plan = drain::plan(local_node)?;
         let mut plan = evacuation.plan.clone();
         plan.append(drain_plan.clone());
@@ -68,7 +76,7 @@ pub fn run(
     }
 
     let notice = root
-        .read_json(LEFT_MARKER)
+        .try_read_json(LEFT_MARKER)?
         .with_context(|| format!("reading {LEFT_MARKER}"))?;
     let mut done = leave_cluster(local_node, &notice)?;
     done.steps
@@ -78,6 +86,38 @@ pub fn run(
         power::power_off(local_node)?;
     }
     Ok(done)
+}
+
+/// Where this node's guests would go.
+pub(super) fn plan_for_guests(local_node: &LocalNode) -> Result<Plan> {
+    if local_node.root.try_exists(LEFT_MARKER)? {
+        return Ok(Plan::default());
+    }
+    require_others_can_carry_on(local_node)?;
+    Ok(Evacuation::plan(local_node, true, None)?.guests)
+}
+
+/// Such a copy may be a guest's newest, and would leave with the server.
+fn require_no_copies_set_aside(local_node: &LocalNode) -> Result<()> {
+    let root = local_node.root;
+    let me = &local_node.identity.name;
+    if let Some(leftover) = returned::leftovers(root, me, &[])?.first() {
+        let why = format!(
+            "the old disks of guest {} are about to be set aside on this node",
+            leftover.id
+        );
+        return Err(ErrorClass::TryLater.error(why));
+    }
+
+    let copies = set_aside::on_node(local_node.system, me)?;
+    if copies.is_empty() {
+        return Ok(());
+    }
+    let lines: Vec<String> = copies.iter().map(|copy| copy.describe(root)).collect();
+    Err(refused(format!(
+        "{}; if you need nothing from those disks, delete them",
+        lines.join("; ")
+    )))
 }
 
 fn require_others_can_carry_on(local_node: &LocalNode) -> Result<()> {
@@ -101,14 +141,17 @@ fn hand_everything_over(
     maintenance::mark_in_maintenance(
         local_node,
         &local_node.identity.name,
-        &evacuation.migrations,
+        &evacuation.guests.moves,
     )?;
     let mut done = evacuation.execute(local_node)?;
     done.follow_ups = drain_plan.follow_ups;
+    ha_manager::begin_maintenance(local_node.system, &local_node.identity.name)?;
 
     drain::run(local_node)?;
-    // The drain may take hours, in which guests or the Master's role may have come here.
-    done.append(Evacuation::plan(local_node, true)?.execute(local_node)?);
+    // The drain may take hours, in which guests or the Master's role may have come here. No plan
+    // has shown those guests, so they stop the command.
+    require_no_copies_set_aside(local_node)?;
+    done.append(Evacuation::plan(local_node, true, Some(&Plan::default()))?.execute(local_node)?);
 
     root_keys::back_up(local_node.root)?;
     services::stop(local_node.system, StopReason::Shutdown)?;

@@ -22,9 +22,11 @@ use super::request::{AnyRequest, Request};
 use crate::cluster::peers::{self, ClusterPeer};
 use crate::cluster::{mismatch, remote};
 use crate::master::elector::view::ElectorView;
+use crate::master::guests::executor::MoveExecutor;
 use crate::master::{ActionOutcome, bring_up};
 use crate::notify::event::EventKind;
 use crate::notify::{self, Event};
+use crate::services::gateway;
 use crate::state::pause;
 use crate::state::role::is_voting;
 
@@ -108,6 +110,18 @@ impl LocalNode<'_> {
             return Ok(serde_json::from_value(reply)?);
         }
         remote::call(self.system, peer, "obey", &request, request.timeout())
+    }
+
+    pub(super) fn gateway_vm(&self) -> Result<Option<u32>> {
+        gateway::recorded_vm(self.root, &self.site)
+    }
+
+    pub(super) fn move_executor(&self) -> Result<MoveExecutor<'_>> {
+        Ok(MoveExecutor {
+            system: self.system,
+            own_name: &self.identity.name,
+            gateway: self.gateway_vm()?,
+        })
     }
 
     /// Keeps other operations from beginning on this node.

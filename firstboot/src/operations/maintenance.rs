@@ -1,31 +1,37 @@
 //! `cias maintenance`: a node in maintenance accepts no guests, raises no alarm and is not removed.
 
-use anyhow::Result;
+use anyhow::{Context, Result};
+use cias_guests::GuestMove;
 use cias_host::files;
 use cias_platform::cluster::durability;
 use cias_platform::guests::config::GuestConfig;
 use cias_platform::guests::volume::Volume;
 use cias_platform::pmxcfs;
 
-use super::evacuate::Evacuation;
-use super::local_node::LocalNode;
+use super::evacuate::{self, Evacuation};
+use super::local_node::{Confirmation, LocalNode, confirm};
 use super::report::OperationReport;
 use super::request::{self, PlannedMigration};
-use super::{ha_manager, last_copies, user_storage};
-use crate::cluster::peers;
+use super::{last_copies, moving, user_storage};
+use crate::cluster::peers::{self, ClusterPeer};
+use crate::master::guests::ha_manager;
 use crate::services::moosefs::conf::DRAIN_MARKER;
 
 /// Marks a node as in maintenance. The marker lists where its guests go, so that they can return.
 pub(super) fn mark_in_maintenance(
     local_node: &LocalNode,
     name: &str,
-    new_migrations: &[PlannedMigration],
+    new_migrations: &[GuestMove],
 ) -> Result<()> {
     let file = peers::maintenance_marker(name);
     let mut migrations: Vec<PlannedMigration> =
-        local_node.root.read_json(&file).unwrap_or_default();
+        local_node.root.try_read_json(&file)?.unwrap_or_default();
     migrations.retain(|old| new_migrations.iter().all(|new| new.id != old.id));
-    migrations.extend_from_slice(new_migrations);
+    migrations.extend(new_migrations.iter().map(|new| PlannedMigration {
+        id: new.id,
+        kind: new.kind,
+        to: new.to.clone(),
+    }));
 
     pmxcfs::write_shared(
         &local_node.root.path(&file),
@@ -57,6 +63,7 @@ pub(crate) fn begin(
     local_node: &LocalNode,
     node: Option<&str>,
     is_forced: bool,
+    confirmation: Confirmation,
 ) -> Result<OperationReport> {
     let _lock = local_node.lock_operations()?;
     local_node.refresh_peers()?;
@@ -64,9 +71,11 @@ pub(crate) fn begin(
 
     let mut done = OperationReport::default();
     if name == local_node.identity.name {
-        done = evacuate_this_node(local_node, is_forced)?;
+        done = evacuate_this_node(local_node, is_forced, confirmation)?;
     } else {
-        mark_in_maintenance(local_node, &name, &[])?;
+        if confirmation != Confirmation::DryRun {
+            mark_in_maintenance(local_node, &name, &[])?;
+        }
         if local_node.wait_for_master()?.is_reachable(&name) {
             done.follow_ups
                 .push(format!("`cias maintenance on` on {name} moves its guests"));
@@ -78,13 +87,24 @@ pub(crate) fn begin(
     Ok(done)
 }
 
-fn evacuate_this_node(local_node: &LocalNode, is_forced: bool) -> Result<OperationReport> {
+fn evacuate_this_node(
+    local_node: &LocalNode,
+    is_forced: bool,
+    confirmation: Confirmation,
+) -> Result<OperationReport> {
     let name = &local_node.identity.name;
     let mut done = OperationReport::default();
     if !is_forced {
         user_storage::require_ceph_can_spare_this_node(local_node)?;
     }
-    let mut evacuation = Evacuation::plan(local_node, false)?;
+    if confirmation != Confirmation::DryRun {
+        evacuate::finish_earlier_moves(local_node)?;
+    }
+    let mut evacuation = Evacuation::plan(local_node, false, None)?;
+    if !confirm(confirmation, &evacuation.plan, name)? {
+        return Ok(evacuation.plan);
+    }
+
     let marked_before = nodes_in_maintenance(local_node);
     if !is_forced {
         let has_copied = last_copies::ensure_copied(local_node)?;
@@ -93,10 +113,10 @@ fn evacuate_this_node(local_node: &LocalNode, is_forced: bool) -> Result<Operati
                 "the chunks that only {name} had were copied to other nodes"
             ));
             // Copying has taken minutes, so the plan may be stale.
-            evacuation = Evacuation::plan(local_node, false)?;
+            evacuation = Evacuation::plan(local_node, false, Some(&evacuation.guests))?;
         }
     }
-    mark_in_maintenance(local_node, name, &evacuation.migrations)?;
+    mark_in_maintenance(local_node, name, &evacuation.guests.moves)?;
 
     // Another node may have begun its own maintenance meanwhile, and counted on this node's copies.
     let is_new = |other: &String| other != name && !marked_before.contains(other);
@@ -122,7 +142,11 @@ fn evacuate_this_node(local_node: &LocalNode, is_forced: bool) -> Result<Operati
 
 /// Ends maintenance, which also cancels an interrupted `cias leave`. All guests but the gateway VM
 /// come back.
-pub(crate) fn end(local_node: &LocalNode, node: Option<&str>) -> Result<OperationReport> {
+pub(crate) fn end(
+    local_node: &LocalNode,
+    node: Option<&str>,
+    confirmation: Confirmation,
+) -> Result<OperationReport> {
     let root = local_node.root;
     let _lock = local_node.lock_operations()?;
     let members = local_node.refresh_peers()?;
@@ -130,16 +154,20 @@ pub(crate) fn end(local_node: &LocalNode, node: Option<&str>) -> Result<Operatio
     let file = peers::maintenance_marker(&name);
     let mut done = OperationReport::default();
 
-    if name == local_node.identity.name && root.exists(DRAIN_MARKER) {
+    let is_dry_run = confirmation == Confirmation::DryRun;
+    if !is_dry_run && name == local_node.identity.name && root.exists(DRAIN_MARKER) {
         last_copies::end_drain(local_node)?;
     }
-
     let is_reachable = local_node.wait_for_master()?.is_reachable(&name);
-    ha_manager::end_maintenance(local_node.system, &name, is_reachable)?;
-    for PlannedMigration { id, kind, to } in root
-        .read_json::<Vec<PlannedMigration>>(&file)
-        .unwrap_or_default()
-    {
+    if !is_dry_run {
+        moving::finish_interrupted(local_node, |planned| {
+            planned.from == name || planned.to == name
+        })?;
+        ha_manager::end_maintenance(local_node.system, &name, is_reachable)?;
+    }
+
+    let migrations: Vec<PlannedMigration> = root.try_read_json(&file)?.unwrap_or_default();
+    for PlannedMigration { id, kind, to } in migrations {
         // A guest that has moved on since stays where it is.
         let host = members
             .iter()
@@ -147,7 +175,7 @@ pub(crate) fn end(local_node: &LocalNode, node: Option<&str>) -> Result<Operatio
         let Some(host) = host else {
             continue;
         };
-        if Some(id) == local_node.site.gateway_vm() {
+        if Some(id) == local_node.gateway_vm()? {
             continue;
         }
         if !is_reachable {
@@ -157,28 +185,45 @@ pub(crate) fn end(local_node: &LocalNode, node: Option<&str>) -> Result<Operatio
             continue;
         }
 
-        log::info!("guest {id} comes back from {to}");
-        let guest = GuestConfig::read(root, &kind.config_file(&to, id))?;
-        let has_local_files = guest.volumes.iter().any(Volume::is_local);
         let migration = PlannedMigration {
             id,
             kind,
             to: name.clone(),
         };
-        let sent = if has_local_files {
-            local_node.request(host, request::SendGuestWithoutOverwriting(migration))
+        let result = if is_dry_run {
+            local_node.request(host, request::PlanMigration(migration))
         } else {
-            local_node.request(host, request::SendGuest(migration))
+            bring_back(local_node, host, migration)
+                .with_context(|| format!("guest {id} has not come back"))
         };
-        match sent {
-            Ok(()) => done.steps.push(format!("guest {id} is on {name}")),
-            Err(error) => done
-                .follow_ups
-                .push(format!("guest {id} has not come back: {error:#}")),
+        match result {
+            Ok(line) => done.steps.push(line),
+            Err(error) => done.follow_ups.push(format!("{error:#}")),
         }
     }
 
-    clear_maintenance_mark(local_node, &name)?;
+    if !is_dry_run {
+        clear_maintenance_mark(local_node, &name)?;
+    }
     done.steps.push(format!("{name} is not in maintenance"));
     Ok(done)
+}
+
+/// Returns a line for the report.
+fn bring_back(
+    local_node: &LocalNode,
+    host: &ClusterPeer,
+    migration: PlannedMigration,
+) -> Result<String> {
+    let PlannedMigration { id, kind, .. } = migration;
+    let line = format!("guest {id} is on {}", migration.to);
+    log::info!("guest {id} comes back from {}", host.name);
+
+    let guest = GuestConfig::read(local_node.root, &kind.config_file(&host.name, id))?;
+    if guest.volumes.iter().any(Volume::is_local) {
+        local_node.request(host, request::SendGuestWithoutOverwriting(migration))?;
+    } else {
+        local_node.request(host, request::SendGuest(migration))?;
+    }
+    Ok(line)
 }

@@ -30,10 +30,10 @@ pub(crate) struct MigrationCheck {
     pub(crate) obstacles: Vec<String>,
     /// The guest keeps running meanwhile.
     pub(crate) is_live: bool,
-    /// How many bytes are copied: the memory of a live migration, else the local disks.
+    /// How many bytes are copied: the local disks, and the memory in a live migration.
     pub(crate) bytes: u64,
-    /// The storages that the guest needs and that are limited to certain nodes, with those nodes.
-    limited_storages: BTreeMap<String, Vec<String>>,
+    /// The storages that the target must have.
+    pub(crate) storages: BTreeSet<String>,
 }
 
 impl MigrationCheck {
@@ -56,8 +56,14 @@ impl MigrationCheck {
             },
         );
 
-        let is_live =
-            is_running && guest.kind == GuestKind::Vm && guest.disk_sharing == DiskSharing::Shared;
+        let has_local_snapshots = guest.has_snapshots
+            && guest
+                .snapshot_volumes
+                .iter()
+                .any(|volume| volume.is_local() && volume.role == VolumeRole::Disk);
+        let can_disks_stay_in_use = guest.disk_sharing == DiskSharing::Shared
+            || (host::of(&system.root).migrates_local_disks_live() && !has_local_snapshots);
+        let is_live = is_running && guest.kind == GuestKind::Vm && can_disks_stay_in_use;
         let mut inspection = GuestInspection {
             system,
             me,
@@ -73,15 +79,6 @@ impl MigrationCheck {
             GuestKind::OpenVz => inspection.check_container(guest),
         }
         Ok(inspection.result)
-    }
-
-    /// A storage that the guest needs and that `node` does not have.
-    pub(crate) fn storage_missing_on(&self, node: &str) -> Option<&str> {
-        let lacks = |nodes: &[String]| nodes.iter().all(|allowed| allowed != node);
-        self.limited_storages
-            .iter()
-            .find(|(_, nodes)| lacks(nodes))
-            .map(|(name, _)| name.as_str())
     }
 }
 
@@ -155,11 +152,10 @@ impl GuestInspection<'_> {
             .values()
             .map(|file| total_size(&self.system.root.path(file)))
             .sum();
-        self.result.bytes = if self.result.is_live {
-            guest.memory_mib << 20
-        } else {
-            disks + Self::block_volume_bytes(guest)
-        };
+        self.result.bytes = disks + Self::block_volume_bytes(guest);
+        if self.result.is_live {
+            self.result.bytes += guest.memory_mib << 20;
+        }
     }
 
     fn check_snapshots(&mut self, guest: &GuestConfig) {
@@ -266,7 +262,7 @@ impl GuestInspection<'_> {
         let mut images = BTreeMap::new();
         let mut used_storages = BTreeSet::new();
         for (storage_name, storage) in &self.storages {
-            let is_usable = !is_set(storage, "disable") && is_available_on(storage, self.me);
+            let is_usable = storage.is_usable_on(self.me);
             let is_local = VolumeLocation::of(storage) == VolumeLocation::Local;
             if !is_usable || !is_local {
                 continue;
@@ -332,12 +328,10 @@ impl GuestInspection<'_> {
         let storage = self.storages.get(name).cloned();
         let problem = match &storage {
             None => "is not defined",
-            Some(storage) if is_set(storage, "disable") => "is disabled",
-            Some(storage) if !is_available_on(storage, self.me) => "is not available on this node",
-            Some(usable) => {
-                if let Some(nodes) = allowed_nodes(usable) {
-                    self.result.limited_storages.insert(name.to_owned(), nodes);
-                }
+            Some(storage) if storage.has_flag("disable") => "is disabled",
+            Some(storage) if !storage.is_usable_on(self.me) => "is not available on this node",
+            Some(_) => {
+                self.result.storages.insert(name.to_owned());
                 return storage;
             }
         };
@@ -367,28 +361,6 @@ fn unsupported_storage(volume: &str, kind: &str) -> String {
     format!(
         "{volume} is on a local storage of type {kind}, and only directories are copied: move the disk"
     )
-}
-
-fn is_set(storage: &Storage, property: &str) -> bool {
-    storage
-        .properties
-        .get(property)
-        .is_some_and(|value| value != "0")
-}
-
-/// The nodes to which a storage is limited, if it is.
-fn allowed_nodes(storage: &Storage) -> Option<Vec<String>> {
-    let list = storage.properties.get("nodes")?;
-    Some(
-        list.split([',', ';', ' '])
-            .filter(|node| !node.is_empty())
-            .map(str::to_owned)
-            .collect(),
-    )
-}
-
-fn is_available_on(storage: &Storage, node: &str) -> bool {
-    allowed_nodes(storage).is_none_or(|nodes| nodes.iter().any(|allowed| allowed == node))
 }
 
 /// Whether this qcow2 image has a backing file. Bytes 8 to 15 of the header are the offset of that

@@ -1,7 +1,6 @@
 //! The commands that change a running cluster (docs/operations.md). Each may be killed at any
 //! moment and run again.
 
-mod adopt;
 pub mod apply;
 pub(crate) mod chunkserver_auth;
 mod disarm;
@@ -9,14 +8,14 @@ pub(crate) mod disk;
 mod drain;
 mod evacuate;
 mod forget;
-mod guest_sync;
-mod ha_manager;
 mod last_copies;
 pub(crate) mod leave;
 mod local_node;
 pub(crate) mod maintenance;
 mod migration;
 mod moosefs_upgrade;
+mod moving;
+mod older_release;
 pub(crate) mod rebuild;
 pub mod remove;
 pub(crate) mod repair;
@@ -26,6 +25,7 @@ pub(crate) mod revert;
 pub(crate) mod rotate;
 mod serve;
 pub mod site_maintenance;
+mod stranded;
 mod ticket_key;
 pub mod upgrade;
 mod user_storage;

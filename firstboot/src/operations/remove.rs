@@ -3,24 +3,24 @@
 
 use anyhow::Result;
 use cias_election::founder::ledger::{LedgerEntry, LedgerState};
+use cias_guests::Plan;
 use cias_host::system::Sysroot;
 use cias_platform::cluster::members::Members;
 use cias_platform::cluster::{conf, liveness};
-use cias_platform::guests::config::{DiskSharing, GuestConfig};
-use cias_platform::guests::{GuestKind, config};
+use cias_platform::guests::config;
 
 use super::forget::{self, ledger_entry, wait_until_offline};
-use super::local_node::{Confirmation, LocalNode, SETTLE_TIMEOUT, confirm, refused};
+use super::local_node::{
+    Confirmation, LocalNode, OPERATIONS_LOG, SETTLE_TIMEOUT, confirm, refused,
+};
 use super::report::OperationReport;
-use super::request::{self, LeaveOptions, RemovalNotice};
-use super::{adopt, user_storage};
+use super::request::{self, LeaveOptions, RemovalNotice, ShownRemoval};
+use super::{stranded, user_storage};
 use crate::cluster::enrol::{returning, store};
-use crate::cluster::peers::{self, NodeSshKeys};
+use crate::cluster::peers::{self, ClusterPeer, NodeSshKeys};
+use crate::cluster::remote::OlderRelease;
 use crate::master::dead;
 use crate::master::elector::view::{FailoverReport, FencingCertainty};
-use crate::master::guests::archive;
-use crate::master::guests::move_steps::DISK_COPY_TIMEOUT;
-use crate::master::guests::moves::{self, GuestMove, MoveMethod};
 use crate::state::pause;
 
 /// Removes the node with this name or address. A node that is reachable is asked to leave instead.
@@ -37,104 +37,113 @@ pub fn run(
     let name = &identity.name;
 
     let is_alive = state == LedgerState::Member && local_node.wait_for_master()?.is_reachable(name);
-    let executor = if is_alive {
-        peers::find(local_node.root, name)?
-    } else {
-        local_node.master()?
-    };
-    let plan = if is_alive {
-        local_node.request(&executor, request::Leave(LeaveOptions { is_dry_run: true }))?
-    } else if state == LedgerState::Retired {
-        OperationReport::from_steps([format!(
-            "{name} is no member any more: what it has left behind is cleaned"
-        )])
-    } else {
+    if is_alive {
+        return ask_to_leave(local_node, name, confirmation);
+    }
+
+    if state != LedgerState::Retired {
         user_storage::require_node_unused(local_node, name)?;
-        plan_removal(local_node, name)?
-    };
+    }
+    let (guests, mut plan) = stranded::plan(local_node, name)?;
+    if state == LedgerState::Retired {
+        plan.steps.push(format!(
+            "{name} is no member any more: what it has left behind is cleaned"
+        ));
+    } else {
+        plan.steps.insert(0, format!(
+            "{name} is unreachable. MAKE SURE THAT IT IS OFF: a guest that runs twice destroys its disks"
+        ));
+        plan.steps.push(format!(
+            "{name} is taken out of the cluster, and no other server gets its address"
+        ));
+    }
     if !confirm(confirmation, &plan, name)? {
         return Ok(plan);
     }
+    ask_master(local_node, name, guests)
+}
 
-    log::info!(
-        "{} does it; {} there shows how far it is",
-        executor.name,
-        super::local_node::OPERATIONS_LOG
-    );
-    let done = if is_alive {
-        local_node.request(
-            &executor,
-            request::Leave(LeaveOptions { is_dry_run: false }),
-        )?
-    } else {
-        local_node.request(&executor, request::RemoveDeadNode(name.clone()))?
+/// Has the Master remove the dead node `name`, with this plan for its `guests`.
+pub(super) fn ask_master(
+    local_node: &LocalNode,
+    name: &str,
+    guests: Plan,
+) -> Result<OperationReport> {
+    let master = local_node.master()?;
+    announce_executor(&master);
+    let removal = ShownRemoval {
+        name: name.to_owned(),
+        guests,
+    };
+    let done = match local_node.request(&master, request::RemoveAsShown(removal)) {
+        Err(error) if error.is::<OlderRelease>() => {
+            log::warn!("{error}, and chooses the guests' nodes by itself");
+            local_node.request(&master, request::RemoveDeadNode(name.to_owned()))?
+        }
+        reply => reply?,
     };
     peers::refresh(local_node.root, &local_node.identity.name)?;
     Ok(done)
 }
 
-fn plan_removal(local_node: &LocalNode, name: &str) -> Result<OperationReport> {
-    let mut plan = OperationReport::from_steps([format!(
-        "{name} is unreachable. MAKE SURE THAT IT IS OFF: a guest that runs twice destroys its disks"
-    )]);
+fn ask_to_leave(
+    local_node: &LocalNode,
+    name: &str,
+    confirmation: Confirmation,
+) -> Result<OperationReport> {
+    let peer = peers::find(local_node.root, name)?;
+    let guests = match local_node.request(&peer, request::PlanLeave) {
+        Err(error) if error.is::<OlderRelease>() => None,
+        reply => Some(reply?),
+    };
+    let leave = |is_dry_run| {
+        let guests = guests.clone();
+        local_node.request(&peer, request::Leave(LeaveOptions { is_dry_run, guests }))
+    };
 
-    for kind in GuestKind::ALL {
-        for id in config::guests_of_node(local_node.root, name, kind)? {
-            let guest = GuestConfig::read(local_node.root, &kind.config_file(name, id))?;
-            if guest.disk_sharing == DiskSharing::Shared {
-                plan.steps.push(format!(
-                    "guest {id} goes to another node, with its own disks"
-                ));
-                continue;
-            }
-            match adopt::newest_archive_of(local_node, &guest) {
-                Ok(found) => {
-                    let source = archive::path_with_age(local_node.root, &found.path);
-                    plan.steps.push(format!(
-                        "guest {id} is RESTORED on another node from {source}"
-                    ));
-                    plan.steps
-                        .extend(found.notes.iter().map(|note| format!("guest {id}: {note}")));
-                }
-                Err(error) => {
-                    plan.follow_ups.push(format!(
-                        "guest {id} has its disks on {name}, and is not restored: {error:#}"
-                    ));
-                }
-            }
-        }
+    let plan = leave(true)?;
+    if !confirm(confirmation, &plan, name)? {
+        return Ok(plan);
     }
-
-    plan.steps.push(format!(
-        "{name} is taken out of the cluster, and no other server gets its address"
-    ));
-    Ok(plan)
+    announce_executor(&peer);
+    let done = leave(false)?;
+    peers::refresh(local_node.root, &local_node.identity.name)?;
+    Ok(done)
 }
 
-/// On the Master: removes a node that is off.
+fn announce_executor(peer: &ClusterPeer) {
+    log::info!(
+        "{} does it; {OPERATIONS_LOG} there shows how far it is",
+        peer.name
+    );
+}
+
+/// On the Master: removes a node that is off, with a new plan for its guests.
 pub(super) fn remove_dead_node(local_node: &LocalNode, name: &str) -> Result<OperationReport> {
+    let (guests, _) = stranded::plan(local_node, name)?;
+    remove_as_shown(local_node, name, &guests)
+}
+
+/// On the Master: removes a node that is off, once its guests have moved as a plan has `shown`.
+pub(super) fn remove_as_shown(
+    local_node: &LocalNode,
+    name: &str,
+    shown: &Plan,
+) -> Result<OperationReport> {
     let root = local_node.root;
     let _removal_lock = forget::lock_removals(local_node)?;
     let entry = ledger_entry(local_node, name)?;
     let is_retired = entry.state == LedgerState::Retired;
     require_still_dead(local_node, name, is_retired)?;
 
-    let mut guests_before = config::vms_of_node(root, name)?;
-    guests_before.extend(config::containers_of_node(root, name)?);
-    if !is_retired && needs_failover(root, name, guests_before.len())? {
-        fail_guests_over(local_node, name)?;
+    let guest_count =
+        config::vms_of_node(root, name)?.len() + config::containers_of_node(root, name)?.len();
+    if !is_retired && needs_failover(root, name, guest_count)? {
+        declare_dead(local_node, name, shown)?;
     }
-    let mut done = OperationReport::default();
-    for id in guests_before {
-        if let Some((owner, _)) = config::find_guest(root, id)
-            && owner != name
-        {
-            done.steps.push(format!("guest {id} is on {owner}"));
-        }
-    }
-
-    require_still_dead(local_node, name, is_retired)?;
-    done.append(adopt::reassign_all_guests(local_node, name)?);
+    let mut done = stranded::execute(local_node, name, shown, || {
+        require_still_dead(local_node, name, is_retired)
+    })?;
 
     require_still_dead(local_node, name, is_retired)?;
     let root_key = NodeSshKeys::read_published(root, name)
@@ -181,27 +190,18 @@ fn needs_failover(root: &Sysroot, name: &str, guest_count: usize) -> Result<bool
     Ok(!is_unknown || guest_count > 0)
 }
 
-/// Declares the node dead, and waits until the failover manager has moved its guests.
-fn fail_guests_over(local_node: &LocalNode, name: &str) -> Result<()> {
+/// Declares the node dead, and waits until the failover manager has taken the guests that are to run.
+fn declare_dead(local_node: &LocalNode, name: &str, shown: &Plan) -> Result<()> {
     let root = local_node.root;
     log::info!(
         "waits until {name} has been unreachable for long enough, and its guests have moved"
     );
     wait_until_offline(local_node, name)?;
 
-    dead::declare_dead(&local_node.site, local_node.identity.address, name)?;
+    dead::declare_dead(&local_node.site, local_node.identity.address, name, shown)?;
     local_node.wait_for("the failover manager", SETTLE_TIMEOUT, || {
         (FailoverReport::read_last(root).lost_nodes.get(name) == Some(&FencingCertainty::Declared))
             .then_some(())
-    })?;
-
-    // A container on shared storage has left already, and if its new node has an earlier version,
-    // that node never closes the move.
-    let is_under_way = |open: &GuestMove| {
-        open.from == name && (open.kind == GuestKind::Vm || open.method != MoveMethod::Shared)
-    };
-    local_node.wait_for("the guests", DISK_COPY_TIMEOUT, || {
-        (!moves::open(root).iter().any(is_under_way)).then_some(())
     })
 }
 

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use cias_guests::Plan;
 use cias_platform::cluster::ha_fencing::HaDaemon;
 use cias_platform::cluster::snapshot::PmxcfsSnapshot;
 use cias_platform::guests::GuestKind;
@@ -51,13 +52,18 @@ macro_rules! requests {
 
 requests! {
     // Guests
-    /// Sync and start a guest that has just arrived.
+    /// Do the next step of this guest's move, if the journal has one for the node.
+    "advance-move" => AdvanceMove(id: u32) -> ();
+    /// The reply is a line for the plan of [`SendGuest`].
+    "plan-migration" => PlanMigration(migration: PlannedMigration) -> String;
+    /// To and from earlier releases: sync and start a guest that has just arrived.
     "receive" => ReceiveGuest(arrival: GuestArrival) -> ();
     /// Migrate a guest to another node.
     "send" => SendGuest(migration: PlannedMigration) -> ();
     /// Like [`SendGuest`], but unknown to release 0.1.0, which would overwrite files on the target.
     "send-without-overwriting" => SendGuestWithoutOverwriting(migration: PlannedMigration) -> ();
-    /// Restore and start a guest of a dead node. The reply is a line for the report.
+    /// To and from earlier releases: restore and start a guest of a dead node. The reply is a line
+    /// for the report.
     "adopt" => AdoptGuest(adoption: GuestAdoption) -> String;
     /// Copy the newest archive of the gateway VM to the local disk.
     "keep-gateway" => KeepGatewayArchive -> String;
@@ -65,10 +71,14 @@ requests! {
     "revert" => Revert(step: RevertStep) -> OperationReport;
 
     // Membership
+    /// Where `cias leave` would move the guests.
+    "plan-leave" => PlanLeave -> Plan;
     /// Run `cias leave`.
     "leave" => Leave(options: LeaveOptions) -> OperationReport;
     /// To the Master: remove the dead node of this name.
     "remove" => RemoveDeadNode(name: String) -> OperationReport;
+    /// The same, with the plan for its guests that the administrator has confirmed.
+    "remove-as-shown" => RemoveAsShown(removal: ShownRemoval) -> OperationReport;
     /// Take a node that has left out of all lists. Any node forwards this to the Master.
     "forget" => ForgetNode(notice: RemovalNotice) -> OperationReport;
 
@@ -86,11 +96,15 @@ requests! {
 
     // `cias rebuild`
     "holdings" => GetHoldings -> NodeHoldings;
+    /// Which of these guests need a restore.
+    "plan-recovery" => PlanRecovery(files: GuestFiles) -> Plan;
     /// Leave the old cluster and set its database aside.
     "dissolve" => DissolveCluster(founder: String) -> ();
     "join" => JoinRebuiltCluster(founder: ClusterPeer) -> ();
     /// Start services and guests again.
     "resume" => ResumeAfterRebuild -> OperationReport;
+    /// The same, and restore no other guests than these.
+    "resume-as-shown" => ResumeAsShown(restores: BTreeSet<u32>) -> OperationReport;
 
     // The watchers
     "reads" => CanReadMount(mount_point: String) -> bool;
@@ -212,6 +226,23 @@ pub(super) enum RevertStep {
 #[derive(Serialize, Deserialize)]
 pub(super) struct LeaveOptions {
     pub(crate) is_dry_run: bool,
+    /// The reply to [`PlanLeave`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) guests: Option<Plan>,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct ShownRemoval {
+    pub(crate) name: String,
+    pub(crate) guests: Plan,
+}
+
+/// What a rebuilt `/etc/pve` will say about one node's guests.
+#[derive(Serialize, Deserialize)]
+pub(super) struct GuestFiles {
+    pub(crate) storage_cfg: String,
+    /// The text of each guest's configuration, by id.
+    pub(crate) configs: BTreeMap<u32, (GuestKind, String)>,
 }
 
 /// What the mail about a node that has left, or was removed, will say.
@@ -398,7 +429,11 @@ mod tests {
             ),
             (InstallPackage(None).into(), r#"{"upgrade":null}"#),
             (
-                Leave(LeaveOptions { is_dry_run: true }).into(),
+                Leave(LeaveOptions {
+                    is_dry_run: true,
+                    guests: None,
+                })
+                .into(),
                 r#"{"leave":{"is_dry_run":true}}"#,
             ),
             (Revert(step).into(), r#"{"revert":{"set-aside":101}}"#),

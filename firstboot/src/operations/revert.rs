@@ -2,23 +2,24 @@
 //! set aside in turn, so that nothing is lost.
 
 use anyhow::Result;
-use cias_host::files;
+use cias_guests::{Guest, GuestMove, GuestState, Intent, Inventory, Plan, TargetNode};
 use cias_host::outcome::ErrorClass;
+use cias_platform::guests::config;
 use cias_platform::guests::config::GuestConfig;
 use cias_platform::guests::ha;
-use cias_platform::guests::{commands, config};
 
 use super::local_node::{Confirmation, LocalNode, confirm, refused};
 use super::report::OperationReport;
 use super::request::{self, RevertStep};
+use super::{moving, older_release};
 use crate::cluster::peers;
 use crate::master::guests::set_aside::{self, SetAsideCopy};
-use crate::master::guests::{archive, move_steps, moves};
+use crate::master::guests::{archive, executor};
 
 /// Lists the copies that were set aside.
 pub(crate) fn list(local_node: &LocalNode) -> Result<OperationReport> {
     local_node.refresh_peers()?;
-    let copies = set_aside::all(local_node.root);
+    let copies = set_aside::all(local_node.root)?;
     if copies.is_empty() {
         return Ok(OperationReport::from_steps([
             "no copy of a guest is set aside",
@@ -37,16 +38,16 @@ pub fn run(
 ) -> Result<OperationReport> {
     let _lock = local_node.lock_operations()?;
     local_node.refresh_peers()?;
-    let copy = find_copy(local_node, name)?;
+    let copy = set_aside::find(local_node.root, name)?;
     let id = copy.id;
-    let copy_holder = peers::find(local_node.root, &copy.node)?;
-    let owner = present_owner(local_node, &copy)?;
-    let mut plan: OperationReport = local_node.request(
-        &copy_holder,
+    let planned = plan_move(local_node, &copy, None)?;
+    let holder = peers::find(local_node.root, &copy.node)?;
+    let mut plan = local_node.request(
+        &holder,
         request::Revert(RevertStep::Check(copy.name.clone())),
     )?;
-
-    if let Some(owner) = &owner {
+    if config::find_guest(local_node.root, id)?.is_some() {
+        let owner = &planned.from;
         plan.steps.insert(
             0,
             format!(
@@ -58,80 +59,115 @@ pub fn run(
         return Ok(plan);
     }
 
-    // Look up the owner again: the confirmation may have taken a long time.
+    // The confirmation may have taken a long time.
+    let shown = Plan {
+        moves: vec![planned],
+        refusals: Vec::new(),
+    };
+    let ended = moving::execute(local_node, &plan_move(local_node, &copy, Some(&shown))?)?;
     let mut done = OperationReport::default();
-    if let Some(owner) = present_owner(local_node, &copy)? {
-        done = local_node.request(
-            &peers::find(local_node.root, &owner)?,
-            request::Revert(RevertStep::SetAside(id)),
-        )?;
-        for step in &done.steps {
-            log::info!("{step}");
+    let is_reverted = ended.planned == shown.moves[0]
+        && ended.is_handed_over
+        && ended.owner(local_node.root)?.as_ref() == Some(&copy.node);
+    match moving::report_line(local_node, &ended) {
+        Ok(line) => done.steps.push(line),
+        Err(error) if is_reverted => {
+            done.steps = ended.notes.unwrap_or_default();
+            done.follow_ups.push(format!("{error:#}"));
         }
+        Err(error) => return Err(error),
     }
-    done.append(local_node.request(
-        &copy_holder,
-        request::Revert(RevertStep::Reinstate(copy.name)),
-    )?);
     Ok(done)
 }
 
-fn find_copy(local_node: &LocalNode, name: &str) -> Result<SetAsideCopy> {
-    let copies = set_aside::all(local_node.root);
-    let names: Vec<&str> = copies.iter().map(|copy| copy.name.as_str()).collect();
-    let known = if names.is_empty() {
-        "there is none".to_owned()
-    } else {
-        names.join(", ")
+fn plan_move(
+    local_node: &LocalNode,
+    copy: &SetAsideCopy,
+    shown: Option<&Plan>,
+) -> Result<GuestMove> {
+    let mut inventory = Inventory {
+        guests: vec![present_guest(local_node, copy)?],
+        ..Inventory::default()
     };
-    let found = copies.into_iter().find(|copy| copy.name == name);
-    found.ok_or_else(|| {
-        ErrorClass::BadInput.error(format!(
-            "found {name:?}, wanted a copy that was set aside: {known}"
-        ))
-    })
+    for peer in peers::all(local_node.root) {
+        if local_node.is_reachable(&peer.name) {
+            inventory.nodes.insert(peer.name, TargetNode::default());
+        }
+    }
+
+    let intent = Intent::Revert {
+        copy: copy.name.clone(),
+        node: copy.node.clone(),
+    };
+    let mut plan = match shown {
+        Some(shown) => cias_guests::replan(&inventory, &intent, shown),
+        None => cias_guests::plan(&inventory, &intent),
+    };
+    if let Some(planned) = plan.moves.pop() {
+        return Ok(planned);
+    }
+    let why: String = plan
+        .refusals
+        .iter()
+        .map(cias_guests::Refusal::why)
+        .collect();
+    if inventory.guests[0].obstacles.is_empty() {
+        return Err(ErrorClass::TryLater.error(format!("guest {}: {why}", copy.id)));
+    }
+    Err(refused(why))
 }
 
-/// The node that has the guest now, if any. Refuses if the guest must not be touched.
-fn present_owner(local_node: &LocalNode, copy: &SetAsideCopy) -> Result<Option<String>> {
+/// The guest that `copy` would replace, or the copy itself if no node has the guest.
+fn present_guest(local_node: &LocalNode, copy: &SetAsideCopy) -> Result<Guest> {
     let root = local_node.root;
     let id = copy.id;
-    if moves::open(root).iter().any(|open| open.id == id) {
+    let kept = copy.guest(root)?;
+    let Some((owner, kind)) = config::find_guest(root, id)? else {
+        return Ok(Guest::new(kept, &copy.node, GuestState::Down));
+    };
+    if executor::is_under_way(root, id)? {
         return Err(ErrorClass::TryLater.error(format!("guest {id} is being moved just now")));
     }
-    let Some((owner, kind)) = config::find_guest(root, id) else {
-        return Ok(None);
-    };
 
     let present = GuestConfig::read(root, &kind.config_file(&owner, id))?;
-    let kept = copy.guest(root)?;
+    let mut obstacles = Vec::new();
     if !archive::is_same_guest(&present, &kept) {
-        return Err(refused(format!(
+        obstacles.push(format!(
             "another guest has the number {id} now: found {}, wanted {}",
             archive::describe_identity(&present),
             archive::describe_identity(&kept)
-        )));
+        ));
     }
     if !present.lock.is_empty() {
-        return Err(refused(format!(
+        obstacles.push(format!(
             "guest {id} is locked ({}): wait, or ask `cias doctor`",
             present.lock
-        )));
+        ));
     }
     if ha::managed_guests(root).contains(&id) {
-        return Err(refused(format!(
+        obstacles.push(format!(
             "Proxmox VE's HA decides where guest {id} runs: take it out of HA first"
-        )));
+        ));
     }
-    Ok(Some(owner))
+    Ok(Guest {
+        obstacles,
+        ..Guest::new(present, &owner, GuestState::Running)
+    })
 }
 
 pub(super) fn execute_step(local_node: &LocalNode, step: &RevertStep) -> Result<OperationReport> {
     local_node.refresh_peers()?;
     match step {
-        RevertStep::Check(name) => plan_revert(local_node, &find_copy(local_node, name)?),
-        RevertStep::SetAside(id) => set_present_copy_aside(local_node, *id),
-        RevertStep::Reinstate(name) => reinstate(local_node, &find_copy(local_node, name)?),
+        RevertStep::Check(name) => {
+            plan_revert(local_node, &set_aside::find(local_node.root, name)?)
+        }
+        RevertStep::SetAside(id) => older_release::set_present_copy_aside(local_node, *id),
+        RevertStep::Reinstate(name) => {
+            let ended = older_release::reinstate(local_node, name)?;
+            Ok(OperationReport::from_steps([moving::report_line(
+                local_node, &ended,
+            )?]))
+        }
     }
 }
 
@@ -147,64 +183,4 @@ fn plan_revert(local_node: &LocalNode, copy: &SetAsideCopy) -> Result<OperationR
         copy.id, copy.node
     ));
     Ok(plan)
-}
-
-fn set_present_copy_aside(local_node: &LocalNode, id: u32) -> Result<OperationReport> {
-    let root = local_node.root;
-    let me = &local_node.identity.name;
-    let Some((_, kind)) = config::find_guest(root, id).filter(|(owner, _)| owner == me) else {
-        return Err(ErrorClass::TryLater.error(format!("guest {id} has left this node just now")));
-    };
-    let file = kind.config_file(me, id);
-    let aside = config::set_aside_file(kind, me, id);
-    if root.exists(&aside) {
-        return Err(ErrorClass::TryLater.error(format!(
-            "an earlier copy is not set aside yet: {aside} exists"
-        )));
-    }
-
-    if move_steps::is_running(local_node.system, kind, id)? {
-        local_node
-            .system
-            .runner
-            .run(&commands::shut_down_or_kill(kind, id))?;
-    }
-    anyhow::ensure!(
-        !move_steps::is_running(local_node.system, kind, id)?,
-        "guest {id} still runs after its shutdown"
-    );
-
-    let _lock = set_aside::lock(root)?;
-    files::rename(&root.path(&file), &root.path(&aside))?;
-    let copy = set_aside::set_guest_aside(
-        local_node.system,
-        me,
-        &GuestConfig::read(root, &aside)?,
-        &aside,
-        Vec::new(),
-    )?;
-    Ok(OperationReport::from_steps([copy.describe(root)]))
-}
-
-fn reinstate(local_node: &LocalNode, copy: &SetAsideCopy) -> Result<OperationReport> {
-    let root = local_node.root;
-    let me = &local_node.identity.name;
-    let id = copy.id;
-    let lock = set_aside::lock(root)?;
-    copy.reinstate(local_node.system)?;
-    drop(lock);
-
-    let mut done = OperationReport::from_steps(move_steps::eject_missing_media(
-        root,
-        &copy.kind.config_file(me, id),
-    )?);
-    match move_steps::start(local_node.system, me, id) {
-        Ok(()) => done.steps.push(format!(
-            "guest {id} runs on {me}, with the disks that were set aside"
-        )),
-        Err(error) => done.follow_ups.push(format!(
-            "guest {id} is back on {me}, but did not start: {error:#}"
-        )),
-    }
-    Ok(done)
 }

@@ -15,8 +15,8 @@ use super::repair::participant as repair;
 use super::request::{self, AnyRequest, Request};
 use super::watch::{mounts, power};
 use super::{
-    adopt, apply, chunkserver_auth, disarm, evacuate, forget, leave, moosefs_upgrade, rebuild,
-    remove, revert, rotate, site_maintenance, ticket_key, upgrade,
+    apply, chunkserver_auth, disarm, evacuate, forget, leave, moosefs_upgrade, moving,
+    older_release, rebuild, remove, revert, rotate, site_maintenance, ticket_key, upgrade,
 };
 use crate::cluster::remote;
 use crate::master::guests;
@@ -72,15 +72,28 @@ fn handle_request(local_node: &LocalNode, request: AnyRequest) -> Result<Value> 
         None
     };
 
+    let report_line = |ended| moving::report_line(local_node, &ended);
     replies! { request;
-        ReceiveGuest(arrival) => evacuate::receive_guest(local_node, &arrival),
+        AdvanceMove(id) => moving::advance(local_node, id),
+        PlanMigration(migration) => evacuate::describe_migration(local_node, &migration),
+        ReceiveGuest(arrival) => older_release::receive_guest(local_node, arrival)
+            .and_then(report_line)
+            .map(drop),
         SendGuest(migration) => evacuate::migrate_guest(local_node, &migration),
         SendGuestWithoutOverwriting(migration) => evacuate::migrate_guest(local_node, &migration),
-        AdoptGuest(adoption) => adopt::adopt_guest(local_node, adoption),
+        AdoptGuest(adoption) => {
+            older_release::adopt_guest(local_node, &adoption.dead_node, adoption.arrival)
+                .and_then(report_line)
+        },
         KeepGatewayArchive => backup::run(local_node.root, Duration::from_hours(1)),
         Revert(step) => revert::execute_step(local_node, &step),
-        Leave(options) => leave::run(local_node, None, false, leave_confirmation(&options)),
+        PlanLeave => leave::plan_for_guests(local_node),
+        Leave(options) => {
+            let confirmation = leave_confirmation(&options);
+            leave::run(local_node, None, false, confirmation, options.guests.as_ref())
+        },
         RemoveDeadNode(name) => remove::remove_dead_node(local_node, &name),
+        RemoveAsShown(shown) => remove::remove_as_shown(local_node, &shown.name, &shown.guests),
         ForgetNode(notice) => forget::forget_departed_node(local_node, notice),
         DisarmHa(step) => ha_fencing::disarm(local_node.system, step.daemon, &step.operation),
         ArmHa(operation) => disarm::arm_this_node(local_node, &operation),
@@ -88,9 +101,11 @@ fn handle_request(local_node: &LocalNode, request: AnyRequest) -> Result<Value> 
         IsInSiteMaintenance => Ok(guests::site_maintenance::is_active(local_node.root)),
         SetSiteMaintenance(is_on) => site_maintenance::set_on_this_node(local_node, is_on),
         GetHoldings => Ok(rebuild::participant::holdings(local_node)),
+        PlanRecovery(files) => Ok(rebuild::participant::plan_recovery(local_node, &files)),
         DissolveCluster(founder) => rebuild::participant::dissolve(local_node, &founder),
         JoinRebuiltCluster(founder) => rebuild::participant::join(local_node, &founder),
-        ResumeAfterRebuild => rebuild::participant::resume(local_node),
+        ResumeAfterRebuild => rebuild::participant::resume(local_node, None),
+        ResumeAsShown(restores) => rebuild::participant::resume(local_node, Some(&restores)),
         CanReadMount(point) => Ok(mounts::can_read(local_node, &point)),
         IsOnMains => Ok(power::is_on_mains(local_node)),
         StopGuests => power::stop_guests(local_node),

@@ -59,6 +59,7 @@ fn scenario_cost(name: &str) -> (JobSize, u32) {
         | "leave-cut"
         | "nemesis"
         | "rebuild-cut"
+        | "failed-moves"
         | "restores"
         | "founder-reinstalled"
         | "no-data-disk"

@@ -83,6 +83,7 @@ const ON_BOTH_PLATFORMS: &[&str] = &[
     "leave",
     "maintenance",
     "restores",
+    "failed-moves",
     "remove-living",
     "maintenance-refusals",
     "watcher-restores",

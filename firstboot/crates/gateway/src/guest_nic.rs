@@ -10,8 +10,10 @@ use cias_platform::guests::{GuestKind, config};
 /// The MAC address of the guest's first NIC on the LAN, which is the nodes' bridge without a VLAN
 /// tag. The error says why there is none.
 pub fn lan_mac(root: &Sysroot, vmid: u32) -> Result<Mac> {
+    let not_found = || format!("found no guest {vmid} in Proxmox VE on this machine");
     let (node, kind) = config::find_guest(root, vmid)
-        .with_context(|| format!("found no guest {vmid} in Proxmox VE on this machine"))?;
+        .with_context(not_found)?
+        .with_context(not_found)?;
     let settings = GuestSettings::read(root, kind, &kind.config_file(&node, vmid))?;
 
     nics(kind, &settings)

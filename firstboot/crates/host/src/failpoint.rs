@@ -25,6 +25,9 @@ pub fn hit(name: &str) {
     use std::sync::atomic::{AtomicUsize, Ordering};
     static COUNT: AtomicUsize = AtomicUsize::new(0);
 
+    #[cfg(feature = "testing")]
+    count_down_to_cut();
+
     let count = COUNT.fetch_add(1, Ordering::SeqCst) + 1;
     if let Some(list) = std::env::var_os("CIAS_FAILPOINT_LIST") {
         // One write for each line, because disks are formatted in parallel.
@@ -78,7 +81,43 @@ fn record_new_write(name: &str) -> bool {
 
 /// Passes the point `name`; without the feature `failpoints` nothing happens.
 #[cfg(not(feature = "failpoints"))]
-pub fn hit(_name: &str) {}
+pub fn hit(_name: &str) {
+    #[cfg(feature = "testing")]
+    count_down_to_cut();
+}
+
+/// The payload of the panic that stands in for a power cut.
+#[cfg(feature = "testing")]
+struct PowerCut;
+
+#[cfg(feature = "testing")]
+thread_local! {
+    static POINTS_UNTIL_CUT: std::cell::Cell<Option<usize>> = const { std::cell::Cell::new(None) };
+}
+
+#[cfg(feature = "testing")]
+fn count_down_to_cut() {
+    if let Some(points) = POINTS_UNTIL_CUT.get() {
+        POINTS_UNTIL_CUT.set(points.checked_sub(1));
+        if points == 0 {
+            std::panic::resume_unwind(Box::new(PowerCut));
+        }
+    }
+}
+
+/// Runs `work` in a unit test, and abandons it at the point with this `index`. Returns whether it
+/// has come that far.
+#[cfg(feature = "testing")]
+pub fn cut_at(index: usize, work: impl FnOnce()) -> bool {
+    POINTS_UNTIL_CUT.set(Some(index));
+    let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(work));
+    POINTS_UNTIL_CUT.set(None);
+    match result {
+        Ok(()) => false,
+        Err(payload) if payload.is::<PowerCut>() => true,
+        Err(payload) => std::panic::resume_unwind(payload),
+    }
+}
 
 /// A safety measure that `lab soak --without` or a simulation can turn off, to show what it
 /// prevents.

@@ -117,6 +117,11 @@ pub mod cias {
         super::node_file(node, "cias-keys.json")
     }
 
+    /// The names of the bridges that `node` has.
+    pub fn node_bridges(node: &str) -> String {
+        super::node_file(node, "cias-bridges.json")
+    }
+
     /// How the packages of `node` differ from the Master's.
     pub fn package_mismatch(node: &str) -> String {
         super::node_file(node, "cias-package-mismatch.json")

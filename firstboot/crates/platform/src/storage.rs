@@ -37,6 +37,12 @@ impl Storage {
             .is_some_and(|value| value != "0")
     }
 
+    /// Whether the storage is enabled, and not limited to other nodes.
+    pub fn is_usable_on(&self, node: &str) -> bool {
+        let names_node = |list: &String| list.split([',', ';', ' ']).any(|name| name == node);
+        !self.has_flag("disable") && self.properties.get("nodes").is_none_or(names_node)
+    }
+
     /// The directory, for the types of storage that have one.
     pub fn directory(&self) -> Option<&str> {
         self.properties.get("path").map(String::as_str)

@@ -74,7 +74,8 @@ impl GuestsConfig {
 }
 
 impl Site {
-    /// The number of the gateway VM. In a site without a gateway, VM 100 is an ordinary guest.
+    /// The id that the site's gateway VM gets. Only the cluster's record says whether the guest with
+    /// that id is the gateway.
     pub fn gateway_vm(&self) -> Option<u32> {
         self.gateway.as_ref().map(|_| GATEWAY_VM)
     }

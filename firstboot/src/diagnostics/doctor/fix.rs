@@ -123,8 +123,8 @@ impl Fix {
                 pmxcfs::write_shared(&root.path(BACKUP_SCHEDULE), files::encode_lossless(&text))
             }
             Self::Unlock(id) => {
-                let (_, kind) =
-                    config::find_guest(root, *id).with_context(|| format!("guest {id} is gone"))?;
+                let (_, kind) = config::find_guest(root, *id)?
+                    .with_context(|| format!("guest {id} is gone"))?;
                 system.runner.run(&commands::unlock(kind, *id))?;
                 Ok(())
             }

@@ -8,16 +8,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use cias_guests::{Guest, GuestState, Intent};
 use cias_host::system::Sysroot;
 use cias_platform::fencing::ha_status::HaStatus;
-use cias_platform::guests::GuestKind;
 use cias_platform::guests::config::{self, DiskSharing, GuestConfig};
 
 use super::{FailoverManager, SECOND, lock};
 use crate::master::elector::view::ElectorView;
-use crate::master::guests::moves::{self, GuestMove, MoveMethod, timeline_line};
-use crate::master::guests::{archive, site_maintenance, taken_from};
+use crate::master::guests::moves::{self, MoveRecord, timeline_line};
+use crate::master::guests::{inventory, site_maintenance, taken_from};
 use crate::notify::{self, Event};
+use crate::services::gateway;
 
 /// How long the node must have been offline. watchdog-mux resets it within 70 s.
 const MIN_ABSENCE: Duration = Duration::from_secs(100);
@@ -111,7 +112,7 @@ fn restore(manager: &Arc<FailoverManager>, view: &ElectorView, id: u32, node: &s
         Some((_, heartbeat)) => heartbeat.runs(id),
         None => guest.starts_at_boot,
     };
-    if !was_running {
+    if !was_running || gateway::recorded_vm(root, &manager.node.site)? != Some(id) {
         return Ok(());
     }
 
@@ -119,22 +120,30 @@ fn restore(manager: &Arc<FailoverManager>, view: &ElectorView, id: u32, node: &s
         report_staying(manager, id, node, "it uses more than that node's own disks");
         return Ok(());
     }
-    let Some(archive) = archive::newest(root, GuestKind::Vm, id, Some(id)) else {
-        report_staying(manager, id, node, "no archive of it was found");
+
+    let mut guest = Guest::new(guest, node, GuestState::Down);
+    guest.is_gateway = true;
+    // The gateway VM is restored onto the storage `local`.
+    guest.storages.clear();
+    inventory::look_up_archive(root, &mut guest);
+    let inventory = inventory::for_target(root, guest, &view.status.name)?;
+    let plan = cias_guests::plan(&inventory, &Intent::FailOver);
+    for refusal in &plan.refusals {
+        report_staying(manager, id, node, &refusal.why());
+    }
+    let Some(planned) = plan.move_of(id) else {
         return Ok(());
     };
 
     let _ownership_lock = lock(&manager.ownership_lock);
     let members = manager.proven_members()?;
-    let is_moving = moves::open(root)
-        .iter()
-        .any(|open| open.id == id && open.to != node);
+    let is_moving = moves::find_open(root, id)?
+        .is_some_and(|open| open.planned.to != node && !open.planned.method.is_migration());
     ensure!(!is_moving, "the gateway VM is being moved already");
     ensure!(!members.is_online(node), "{node} is back");
     record_taking(manager, node)?;
 
-    GuestMove::new(id, node, &view.status.name, MoveMethod::Restore(archive))
-        .take_guest(root, guest.disk_sharing)?;
+    MoveRecord::automatic(planned.clone()).take_guest(root, DiskSharing::Local)?;
     manager.log_line(&format!(
         "guests: the gateway VM {id} is restored here, because ha-manager has fenced {node}"
     ));

@@ -5,19 +5,20 @@ mod mail;
 mod requests;
 mod stranded_report;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use anyhow::{Context, Result, ensure};
 use cias_election::master::fencing_policy::automatic_restore_delay;
 use cias_election::master::message::Term;
+use cias_guests::{Guest, GuestMove, GuestState, Intent, Inventory, Plan};
 use cias_host::system::Sysroot;
 use cias_platform::cluster::members::Members;
 use cias_platform::cluster::{conf, votes};
 use cias_platform::fencing;
-use cias_platform::guests::config::GuestConfig;
+use cias_platform::guests::config;
+use cias_platform::guests::config::{DiskSharing, GuestConfig};
 use cias_platform::guests::ha;
-use cias_platform::guests::{GuestKind, config};
 use cias_site::Site;
 pub(super) use requests::{
     accept_dead_node, confirm_no_guest_taken, guest_ownership, restore_local_guests,
@@ -29,11 +30,12 @@ use super::{FailoverManager, lock};
 use crate::cluster::peers;
 use crate::master::elector::view::{ElectorView, FencingCertainty};
 use crate::master::guests::absence::{AbsenceTracker, LocalGuestState, LostNode};
-use crate::master::guests::moves::{self, GuestMove, MoveMethod};
+use crate::master::guests::inventory::{self, Targets};
+use crate::master::guests::moves::{self, MoveRecord};
 use crate::master::guests::opt_out::OptedOutNodes;
-use crate::master::guests::placement::ClusterCapacity;
 use crate::master::guests::takeover::{self, ReasonToLeave, TakeoverCandidate, TakeoverDecision};
-use crate::master::guests::{absence, archive, placement, restore, site_maintenance, taken_from};
+use crate::master::guests::{absence, restore, site_maintenance, taken_from};
+use crate::services::gateway;
 use crate::services::keepalived::conf::MANUAL_SWITCH_PRIORITY;
 use crate::services::moosefs::history::FIRST_TERM;
 
@@ -48,16 +50,6 @@ pub(super) struct GuestTakeover {
     gateway_settled_in: Term,
     mail_queue: GuestMailQueue,
     stranded_reports: StrandedGuestReports,
-}
-
-/// A guest that belongs to a lost node, or was on its way to one.
-struct StrandedGuest {
-    id: u32,
-    /// The node whose directory has the guest's configuration.
-    from: String,
-    config: GuestConfig,
-    /// The guest's unfinished move to the lost node, if it has one.
-    open_move: Option<GuestMove>,
 }
 
 impl GuestTakeover {
@@ -133,8 +125,14 @@ impl GuestTakeover {
         view: &ElectorView,
         lost_nodes: &BTreeMap<String, LostNode>,
     ) {
-        self.handled
-            .retain(|name, (handled_as, _)| lost_nodes.get(name) == Some(handled_as));
+        // The lock is held until the report is written, so that no new declaration comes between.
+        let absences = lock(&manager.absences);
+        self.handled.retain(|name, (handled_as, _)| {
+            let is_declared_again = handled_as
+                .declared_dead_at
+                .is_some_and(|at| absences.is_declared_after(name, at));
+            lost_nodes.get(name) == Some(handled_as) && !is_declared_again
+        });
         self.mail_queue
             .forget_returned(|name| view.is_reachable(name));
         lock(&manager.report).lost_nodes = self
@@ -185,28 +183,90 @@ impl GuestTakeover {
         lost: &LostNode,
     ) -> Result<FencingCertainty> {
         let root = &manager.node.root;
+        let shown = lock(&manager.absences).shown_plans.get(name).cloned();
+        let shown = shown.filter(|_| lost.declared_dead_at.is_some());
+        let targets = if shown.is_some() {
+            Targets::Reachable
+        } else {
+            Targets::WithLease
+        };
+        let (guests, certainty) = self.guests_to_take(manager, name, lost, shown.as_ref())?;
+
+        let mut result = Ok(certainty);
+        // Looking for an archive may take long, so those guests go first that need none.
+        let (ready, rest) = guests.into_iter().partition(|guest| {
+            shown.is_some() || guest.is_gateway || guest.config.disk_sharing == DiskSharing::Shared
+        });
+        for guests in [ready, rest] {
+            let mut inventory = Inventory {
+                guests,
+                ..inventory::of_nodes(root, view, targets)?
+            };
+            let plan = if let Some(shown) = &shown {
+                cias_guests::replan(&inventory, &Intent::FailOver, shown)
+            } else {
+                for guest in &mut inventory.guests {
+                    inventory::look_up_archive(root, guest);
+                }
+                cias_guests::plan(&inventory, &Intent::FailOver)
+            };
+
+            for refusal in &plan.refusals {
+                self.mail_queue
+                    .add(name, refusal.id, &format!("STAYS DOWN: {}", refusal.why()));
+            }
+            for Guest { config, .. } in &inventory.guests {
+                if let Some(planned) = plan.move_of(config.id)
+                    && let Err(error) =
+                        take_guest(manager, name, lost, planned, config.disk_sharing)
+                {
+                    result = Err(error.context(format!("taking guest {}", config.id)));
+                }
+            }
+        }
+        result
+    }
+
+    /// The guests of the node `name` that are to run and certainly do not, and how certain it is
+    /// that the others have stopped. Those that must stay are reported.
+    fn guests_to_take(
+        &mut self,
+        manager: &FailoverManager,
+        name: &str,
+        lost: &LostNode,
+        shown: Option<&Plan>,
+    ) -> Result<(Vec<Guest>, FencingCertainty)> {
+        let root = &manager.node.root;
         let site = &manager.node.site;
-        let open_moves = moves::open(root);
-        let is_in_maintenance = root.exists(&peers::maintenance_marker(name));
+        let is_in_maintenance = root.try_exists(&peers::maintenance_marker(name))?;
         let restore_delay =
             automatic_restore_delay(site, conf::configured_nodes(root).len(), is_in_maintenance);
-        let mut capacity = cluster_capacity(root, view, &open_moves, site.gateway_vm());
+        let managed_by_ha = ha::managed_guests(root);
 
+        let mut guests = Vec::new();
         let mut certainty = lost.certainty();
-        let mut last_error = None;
-        for guest in stranded_guests(root, name, &open_moves)? {
-            let id = guest.id;
-            let decision = if guest.from == name {
+        for mut guest in inventory::stranded_guests(root, name, gateway::recorded_vm(root, site)?)?
+        {
+            let id = guest.config.id;
+            let was_arriving = guest.state == GuestState::Down;
+            let decision = if managed_by_ha.contains(&id) {
+                TakeoverDecision::Ignore
+            } else if shown.is_some_and(|plan| plan.move_of(id).is_some()) {
+                TakeoverDecision::Take
+            } else if guest.node == name {
                 let candidate = TakeoverCandidate {
                     id,
                     config: &guest.config,
-                    was_arriving: guest.open_move.is_some(),
+                    is_gateway: guest.is_gateway,
+                    was_arriving,
                 };
                 takeover::decide(site, lost, restore_delay, &candidate)
-            } else {
+            } else if was_arriving {
                 // The lost node was restoring this guest. An unfinished restore has nothing to
                 // lose, and that node cannot finish it without quorum.
                 TakeoverDecision::Take
+            } else {
+                TakeoverDecision::Ignore
             };
 
             match decision {
@@ -221,26 +281,12 @@ impl GuestTakeover {
                     self.mail_queue.add(name, id, &reason.explain(name));
                 }
                 TakeoverDecision::Take => {
-                    let newest_archive =
-                        || archive::newest(root, guest.config.kind, id, site.gateway_vm());
-                    match capacity.schedule(id, &guest.config, newest_archive) {
-                        Ok((target, method)) => {
-                            if let Err(error) =
-                                take_guest(manager, name, lost, &guest, &target, method)
-                            {
-                                last_error = Some(error.context(format!("taking guest {id}")));
-                            }
-                        }
-                        Err(why) => self.mail_queue.add(name, id, &format!("STAYS DOWN: {why}")),
-                    }
+                    guest.state = GuestState::Down;
+                    guests.push(guest);
                 }
             }
         }
-
-        match last_error {
-            Some(error) => Err(error),
-            None => Ok(certainty),
-        }
+        Ok((guests, certainty))
     }
 
     /// Asks the node that runs the gateway VM to migrate it here, once in each term but the first.
@@ -254,112 +300,61 @@ impl GuestTakeover {
         let Some((id, host)) = locate_gateway(manager, view) else {
             return Ok(());
         };
-        let is_moving = moves::all(root)
-            .iter()
-            .any(|guest_move| guest_move.id == id);
-        if is_moving || !root.exists(&config::vm_config_file(host, id)) {
+        let file = config::vm_config_file(host, id);
+        let is_gateway = gateway::recorded_vm(root, &manager.node.site)? == Some(id);
+        if !is_gateway || moves::find(root, id)?.is_some() || !root.exists(&file) {
             return Ok(());
         }
 
-        if host != view.status.name && !ha::managed_guests(root).contains(&id) {
-            GuestMove::new(id, host, &view.status.name, MoveMethod::Migrate).write(root)?;
-            manager.log_line(&format!(
-                "guests: the gateway VM {id} is fetched from {host}, as it follows the Master"
-            ));
+        let own_name = &view.status.name;
+        let is_handing_over = root.try_exists(&peers::maintenance_marker(own_name))?;
+        if host != own_name && !is_handing_over && !ha::managed_guests(root).contains(&id) {
+            let guest = Guest::new(GuestConfig::read(root, &file)?, host, GuestState::Running);
+            let inventory = inventory::for_target(root, guest, own_name)?;
+            let plan = cias_guests::plan(&inventory, &Intent::MigrateTo(own_name.clone()));
+            for refusal in plan.refusals {
+                self.mail_queue
+                    .add(host, id, &format!("STAYS THERE: {}", refusal.why()));
+            }
+            for planned in plan.moves {
+                MoveRecord::automatic(planned).write(root)?;
+                manager.log_line(&format!(
+                    "guests: the gateway VM {id} is fetched from {host}, as it follows the Master"
+                ));
+            }
         }
         self.gateway_settled_in = term;
         Ok(())
     }
 }
 
-/// The guests of the node `name`, and those that it was restoring. rgmanager takes care of its own
-/// guests.
-fn stranded_guests(
-    root: &Sysroot,
-    name: &str,
-    open_moves: &[GuestMove],
-) -> Result<Vec<StrandedGuest>> {
-    let managed_by_ha = ha::managed_guests(root);
-    let is_being_restored = |id: u32| {
-        let is_restore_here = |open: &GuestMove| {
-            open.id == id && open.to == name && matches!(open.method, MoveMethod::Restore(_))
-        };
-        open_moves.iter().any(is_restore_here) && config::restore_placeholder(root, id).is_some()
-    };
-    let mut guests = Vec::new();
-
-    for kind in GuestKind::ALL {
-        for id in config::guests_of_node(root, name, kind)?.difference(&managed_by_ha) {
-            if is_being_restored(*id) {
-                continue;
-            }
-            let config = GuestConfig::read(root, &kind.config_file(name, *id))?;
-            let open_move = open_moves
-                .iter()
-                .find(|guest_move| guest_move.id == *id)
-                .cloned();
-            guests.push(StrandedGuest {
-                id: *id,
-                from: name.to_owned(),
-                config,
-                open_move,
-            });
-        }
-    }
-
-    for guest_move in open_moves {
-        let has_arrived =
-            config::find_guest(root, guest_move.id).is_some() && !is_being_restored(guest_move.id);
-        if guest_move.to != name || has_arrived {
-            continue;
-        }
-
-        let file = config::set_aside_file(guest_move.kind, &guest_move.from, guest_move.id);
-        if let Ok(config) = GuestConfig::read(root, &file) {
-            guests.push(StrandedGuest {
-                id: guest_move.id,
-                from: guest_move.from.clone(),
-                config,
-                open_move: Some(guest_move.clone()),
-            });
-        }
-    }
-    Ok(guests)
-}
-
-/// Gives a guest to the node `target`, unless the state of the node `name` is no longer `lost`.
+/// Begins a guest's move, unless the state of the node `name` is no longer `lost`.
 fn take_guest(
     manager: &FailoverManager,
     name: &str,
     lost: &LostNode,
-    guest: &StrandedGuest,
-    target: &str,
-    method: MoveMethod,
+    planned: &GuestMove,
+    disks: DiskSharing,
 ) -> Result<()> {
     let root = &manager.node.root;
+    let GuestMove { id, kind, to, .. } = planned;
     let ownership_lock = lock(&manager.ownership_lock);
     let members = manager.proven_members()?;
     ensure_still_lost_and_record(manager, &members, name, lost)?;
-    if guest.from != name {
-        restore::remove_placeholder(root, guest.config.kind, name, guest.id)?;
-    }
 
-    let is_requested = lost.declared_dead_at.is_some()
-        || guest
-            .open_move
-            .as_ref()
-            .is_some_and(|open| open.is_requested);
-    let new_move = GuestMove {
-        kind: guest.config.kind,
-        is_requested,
-        ..GuestMove::new(guest.id, &guest.from, target, method)
-    };
-    new_move.take_guest(root, guest.config.disk_sharing)?;
+    let unfinished_restore =
+        moves::find_open(root, *id)?.filter(|open| open.planned.method.is_restore());
+    if unfinished_restore.is_some() {
+        restore::remove_placeholder(root, *kind, name, *id)?;
+    }
+    let mut record = MoveRecord::automatic(planned.clone());
+    record.is_requested =
+        lost.declared_dead_at.is_some() || unfinished_restore.is_some_and(|open| open.is_requested);
+    record.take_guest(root, disks)?;
     drop(ownership_lock);
 
     manager.log_line(&format!(
-        "guests: {} is given to {target}, because {name} {}",
-        guest.id,
+        "guests: {id} is given to {to}, because {name} {}",
         lost.describe()
     ));
     Ok(())
@@ -431,7 +426,8 @@ fn has_caught_up(root: &Sysroot, view: &ElectorView, name: &str) -> bool {
         && config::vms_of_node(root, name).is_ok_and(|owned| heartbeat.guests.is_subset(&owned))
 }
 
-/// The gateway VM's id and the reachable node that runs it, provided that it follows the Master.
+/// The id that a gateway VM has and the reachable node that runs such a VM, provided that a gateway
+/// follows the Master. Does not read `/etc/pve`.
 fn locate_gateway<'v>(manager: &FailoverManager, view: &'v ElectorView) -> Option<(u32, &'v str)> {
     let root = &manager.node.root;
     let site = &manager.node.site;
@@ -459,59 +455,6 @@ pub(super) fn will_report_guests(manager: &FailoverManager, view: &ElectorView) 
 
     has_stranded_guests
         || locate_gateway(manager, view).is_some_and(|(_, host)| host != view.status.name)
-}
-
-/// The nodes that can take guests, and their free memory. `gateway` is the id of the gateway VM.
-pub(crate) fn cluster_capacity(
-    root: &Sysroot,
-    view: &ElectorView,
-    open_moves: &[GuestMove],
-    gateway: Option<u32>,
-) -> ClusterCapacity {
-    let mut free_mib = BTreeMap::new();
-    for (host, heartbeat) in view.heartbeats() {
-        let can_take_guests = heartbeat.has_lease
-            && !host.is_leaving
-            && (host.name == view.status.name
-                || !root.exists(&peers::maintenance_marker(&host.name)));
-        if can_take_guests {
-            let used = used_memory(root, &host.name, &heartbeat.guests, open_moves);
-            free_mib.insert(host.name.clone(), heartbeat.memory_mib.saturating_sub(used));
-        }
-    }
-
-    let master = view.leader().map_or(&view.status, |(_, status)| status);
-    ClusterCapacity {
-        master: master.name.clone(),
-        gateway,
-        free_mib,
-    }
-}
-
-/// The memory in MiB of the guests that run on `node`, or are on their way to it.
-fn used_memory(
-    root: &Sysroot,
-    node: &str,
-    running: &BTreeSet<u32>,
-    open_moves: &[GuestMove],
-) -> u64 {
-    let mut ids = running.clone();
-    let mut files = Vec::new();
-    for arriving in open_moves.iter().filter(|guest_move| guest_move.to == node) {
-        // The configuration is either on `node` already, or still set aside on the old node.
-        ids.insert(arriving.id);
-        files.push(config::set_aside_file(
-            arriving.kind,
-            &arriving.from,
-            arriving.id,
-        ));
-    }
-    files.extend(ids.iter().map(|id| config::vm_config_file(node, *id)));
-
-    let guests = files
-        .iter()
-        .filter_map(|file| GuestConfig::read(root, file).ok());
-    guests.map(|guest| guest.memory_mib).sum::<u64>() + placement::container_memory(root, node)
 }
 
 #[cfg(test)]

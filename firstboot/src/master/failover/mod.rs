@@ -42,7 +42,6 @@ use cias_host::{clock, files};
 use cias_platform::cluster::liveness;
 use cias_platform::cluster::members::{Members, RecentMembers};
 use cias_platform::{command, fencing};
-pub(crate) use guest_takeover::cluster_capacity;
 use nix::sys::signal::Signal;
 
 use self::stop_server::stop_metadata_server;

@@ -57,7 +57,7 @@ impl OldCopyWorkers {
             .collect();
 
         let former_names = self.former_names.as_deref().unwrap_or_default();
-        for leftover in returned::leftovers(root, own_name, former_names) {
+        for leftover in returned::leftovers(root, own_name, former_names)? {
             self.workers.entry(leftover.id).or_insert_with(|| {
                 let manager = manager.clone();
                 let own_name = own_name.clone();
@@ -91,8 +91,9 @@ fn notify_of_copy(manager: &FailoverManager, system: &System, own_name: &str, co
     let root = &manager.node.root;
     let site = &manager.node.site;
     let ownership = match config::find_guest(root, copy.id) {
-        Some((owner, _)) => format!("guest {} belongs to {owner} now", copy.id),
-        None => format!("no node has a guest {} now", copy.id),
+        Ok(Some((owner, _))) => format!("guest {} belongs to {owner} now", copy.id),
+        Ok(None) => format!("no node has a guest {} now", copy.id),
+        Err(error) => format!("the node of guest {} is unknown: {error:#}", copy.id),
     };
     let lines = [ownership, copy.describe(root)];
     log::info!("guests: {}", lines.join("; "));

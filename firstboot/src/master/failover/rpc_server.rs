@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use cias_election::founder::MachineId;
+use cias_guests::Plan;
 use cias_host::system::System;
 
 use super::{FailoverManager, guest_takeover, lock, stop_metadata_server};
@@ -96,8 +97,8 @@ impl rpc::Handler for FailoverManager {
         guest_takeover::guest_ownership(self, node)
     }
 
-    fn declare_dead(&self, name: &str) -> Result<()> {
-        guest_takeover::accept_dead_node(self, name)
+    fn declare_dead(&self, name: &str, shown: Option<Plan>) -> Result<()> {
+        guest_takeover::accept_dead_node(self, name, shown)
     }
 
     fn restore_local_guests(&self, name: &str) -> Result<()> {

@@ -6,6 +6,8 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use cias_election::master::fencing_policy::FencingClass;
 use cias_election::master::guest_lease::{GUEST_LEASE, Heartbeat};
+use cias_election::master::participant::ElectionPeer;
+use cias_guests::Plan;
 use cias_platform::cluster::liveness::MEMBERSHIP_CHANGE_TIMEOUT;
 use cias_platform::cluster::members::Members;
 use cias_site::{RestoreTime, Site};
@@ -26,6 +28,8 @@ pub(crate) struct AbsenceTracker {
     last_without_quorum: Duration,
     /// When the administrator declared each node dead.
     declared_dead_at: BTreeMap<String, Duration>,
+    /// The plan that the administrator has confirmed with each declaration.
+    pub(crate) shown_plans: BTreeMap<String, Plan>,
     /// When the node watcher asked for the restore of each node's local guests.
     restore_requested: BTreeMap<String, Duration>,
     /// When the Master last took the local guests of each node.
@@ -106,6 +110,10 @@ impl AbsenceTracker {
         self.declared_dead_at.insert(name.to_owned(), now);
     }
 
+    pub(crate) fn is_declared_after(&self, name: &str, time: Duration) -> bool {
+        self.declared_dead_at.get(name) > Some(&time)
+    }
+
     /// The node watcher has no reason to wait any longer. That holds until the node is seen again.
     pub(crate) fn request_restore(&mut self, name: &str, now: Duration) {
         self.restore_requested.insert(name.to_owned(), now);
@@ -155,11 +163,7 @@ impl AbsenceTracker {
         name: &str,
         is_only_offline_node: bool,
     ) -> Option<LostNode> {
-        let peer = view
-            .peers
-            .values()
-            .filter(|peer| peer.status.name == name)
-            .max_by_key(|peer| peer.last_heard);
+        let peer = last_heard_as(view, name);
         let heartbeat = peer.and_then(|peer| peer.heartbeat.as_ref());
         let last_heard = peer
             .map(|peer| peer.last_heard)
@@ -209,7 +213,7 @@ impl AbsenceTracker {
         });
         Some(LostNode {
             last_heard,
-            running_guests: heartbeat.map(|(_, heartbeat)| guests_that_ran(heartbeat)),
+            running_guests: last_running_guests(view, name),
             is_fenced,
             local_guests,
             declared_dead_at: self.declared_dead_at.get(name).copied().filter(still_holds),
@@ -217,13 +221,25 @@ impl AbsenceTracker {
     }
 }
 
-fn guests_that_ran(heartbeat: &Heartbeat) -> BTreeMap<u32, FencingClass> {
+fn last_heard_as<'v>(view: &'v ElectorView, name: &str) -> Option<&'v ElectionPeer> {
+    let peers = view.peers.values().filter(|peer| peer.status.name == name);
+    peers.max_by_key(|peer| peer.last_heard)
+}
+
+/// The VMs that ran on the node `name` at its last heartbeat. `None` if this node has heard none.
+pub(crate) fn last_running_guests(
+    view: &ElectorView,
+    name: &str,
+) -> Option<BTreeMap<u32, FencingClass>> {
+    let (_, heartbeat) = last_heard_as(view, name)?.heartbeat.as_ref()?;
     let all = heartbeat
         .guests
         .iter()
         .map(|id| (*id, heartbeat.fencing_class(*id)));
-    all.filter(|(_, class)| *class != FencingClass::BackupOnly)
-        .collect()
+    Some(
+        all.filter(|(_, class)| *class != FencingClass::BackupOnly)
+            .collect(),
+    )
 }
 
 /// How long after a node's last sign of life its local guests have certainly stopped. `None` if it

@@ -92,6 +92,39 @@ pub(crate) fn candidates(
         .collect()
 }
 
+/// Fails if the node `own_name` cannot list the archives on `MooseFS` or on a NAS, so that it proves
+/// nothing if none is found.
+pub(crate) fn require_listable(system: &System, own_name: &str) -> Result<()> {
+    let root = &system.root;
+    for (name, storage) in config::read_storages(root)? {
+        let Some(path) = storage
+            .directory()
+            .filter(|_| storage.is_usable_on(own_name))
+        else {
+            continue;
+        };
+        let holds_backups = storage
+            .properties
+            .get("content")
+            .is_some_and(|content| content.contains("backup"));
+        let dumps = format!("{path}/dump");
+        let is_listable = if Path::new(path).starts_with(MFS_MOUNT_POINT) {
+            root.exists(path) && root.try_list_dir(&dumps).is_ok()
+        } else if path.starts_with(NAS_MOUNT_DIR) && holds_backups {
+            mounts::is_responsive(system, path, Duration::from_secs(5)) && root.exists(&dumps)
+        } else {
+            continue;
+        };
+
+        if !is_listable {
+            return Err(ErrorClass::TryLater.error(format!(
+                "the archives in {path} cannot be listed: see `cias doctor`, or disable the storage {name} if it is lost"
+            )));
+        }
+    }
+    Ok(())
+}
+
 /// The first of the [`candidates`]. For the gateway this does not wait for `MooseFS`.
 pub(crate) fn newest(
     root: &Sysroot,

@@ -19,6 +19,7 @@ use nix::fcntl::Flock;
 
 use crate::notify::{self, Event, event::EventKind};
 use crate::services::backup::stop_mode::StopModeJobs;
+use crate::services::gateway;
 
 /// With fewer votes, the loss of one node would make the others fence themselves.
 const MIN_VOTES: u32 = 3;
@@ -73,10 +74,10 @@ fn can_restart_elsewhere(guest: &GuestConfig) -> bool {
         && !guest.volumes.iter().any(Volume::is_local)
 }
 
-fn is_eligible(site: &Site, votes: u32, guest: &GuestConfig) -> bool {
+fn is_eligible(site: &Site, gateway: Option<u32>, votes: u32, guest: &GuestConfig) -> bool {
     let wants_ha = site.guests.restarts_elsewhere() && votes >= MIN_VOTES;
     // The gateway VM follows the Master instead.
-    let is_gateway = site.gateway_vm() == Some(guest.id);
+    let is_gateway = gateway == Some(guest.id);
     wants_ha && !is_gateway && can_restart_elsewhere(guest)
 }
 
@@ -104,6 +105,7 @@ fn describe_conflict(
 /// A sentence for each guest of the cluster that only a conflict keeps out of HA.
 pub(crate) fn describe_left_out(root: &Sysroot, site: &Site) -> Result<Vec<String>> {
     let cluster = conf::read_shared(root);
+    let gateway = gateway::recorded_vm(root, site)?;
     let resources = ha::try_resources(root)?;
     let jobs = StopModeJobs::read(root)?;
 
@@ -112,7 +114,8 @@ pub(crate) fn describe_left_out(root: &Sysroot, site: &Site) -> Result<Vec<Strin
         for kind in GuestKind::ALL {
             for id in config::guests_of_node(root, &node, kind)? {
                 let guest = GuestConfig::read(root, &kind.config_file(&node, id))?;
-                if is_eligible(site, cluster.total_votes(), &guest) && !resources.contains_key(&id)
+                if is_eligible(site, gateway, cluster.total_votes(), &guest)
+                    && !resources.contains_key(&id)
                 {
                     sentences.extend(describe_conflict(root, &jobs, &node, &guest)?);
                 }
@@ -132,6 +135,7 @@ pub(crate) fn lock(root: &Sysroot) -> Result<Flock<File>> {
 pub(crate) fn update(system: &System, site: &Site, own_name: &str) -> Result<()> {
     let root = &system.root;
     let _lock = lock(root)?;
+    let gateway = gateway::recorded_vm(root, site)?;
     let votes = conf::read_shared(root).total_votes();
     // No votes at all mean that the configuration could not be read.
     if votes == 0 || ha_fencing::disarmed_by(root).is_some() {
@@ -150,7 +154,7 @@ pub(crate) fn update(system: &System, site: &Site, own_name: &str) -> Result<()>
 
             let conflict = describe_conflict(root, &jobs, own_name, &guest)?;
             let change = decide(GuestFacts {
-                is_eligible: is_eligible(site, votes, &guest),
+                is_eligible: is_eligible(site, gateway, votes, &guest),
                 has_conflict: conflict.is_some(),
                 is_running: running.contains(&id),
                 resource: resources.get(&id).copied(),

@@ -23,7 +23,7 @@ pub(super) fn name_of(volume: &Volume) -> Option<&String> {
 /// that.
 pub(super) fn parts_of(system: &System, volume: &Volume) -> Result<Vec<String>> {
     match &volume.logical_volume {
-        Some(name) if host::of(&system.root).sets_logical_volumes_aside() => {
+        Some(name) if host::of(&system.root).manages_logical_volumes() => {
             let mut parts = lvm::list(system)?;
             parts.retain(|other| other == name || lvm::is_snapshot_of(other, name));
             Ok(parts.into_iter().collect())
@@ -45,7 +45,7 @@ pub(super) fn exists(system: &System, disk: &str) -> Result<bool> {
     if split_logical_volume(disk).is_some() {
         return Ok(lvm::list(system)?.contains(disk));
     }
-    Ok(system.root.exists(disk))
+    system.root.try_exists(disk)
 }
 
 /// Whether the storage that holds a disk is mounted, or its volume group is there.

@@ -1,14 +1,14 @@
-//! Restarts the guests of a dead node on other nodes, without ever running a guest twice.
+//! Moves guests between nodes, without ever running a guest twice. [`cias_guests`] plans each move
+//! from an [`inventory`], the journal in `/etc/pve` records it ([`moves`]), and the nodes that are
+//! involved carry it out ([`executor`]).
 //!
 //! Each node holds a guest lease ([`guest_lease`]), which the Master renews every second. When the
 //! lease expires, the node's election daemon freezes the guests as it has announced
 //! ([`fencing_policy`]). If that daemon is dead, the watchdog resets the node.
 //!
 //! So the Master can conclude from a node's absence what has stopped there ([`absence`]). It
-//! decides whether to take each guest ([`takeover`]), chooses a node for it ([`placement`]), and
-//! records the move in `/etc/pve` ([`moves`]). The nodes that are involved find it there and carry
-//! it out ([`move_steps`]). A node that returns gets a new lease only after it has checked which
-//! guests it still owns ([`ownership_check`]).
+//! decides whether it may take each guest ([`takeover`]). A node that returns gets a new lease only
+//! after it has checked which guests it still owns ([`ownership_check`]).
 //!
 //! [`guest_lease`]: cias_election::master::guest_lease
 //! [`fencing_policy`]: cias_election::master::fencing_policy
@@ -16,15 +16,22 @@
 pub(crate) mod absence;
 pub(crate) mod acpi;
 pub mod archive;
+pub(crate) mod control;
+pub(crate) mod executor;
+#[cfg(test)]
+mod executor_tests;
+mod guest_sync;
+pub(crate) mod ha_manager;
 pub(crate) mod ha_resources;
+mod hand_over;
+pub(crate) mod inventory;
 mod local_disk;
 pub(crate) mod migration_target;
-pub(crate) mod move_steps;
 pub(crate) mod moves;
 pub(crate) mod opt_out;
 pub(crate) mod ownership_check;
-pub(crate) mod placement;
 pub mod processes;
+pub(crate) mod put_back;
 mod reattach;
 pub(crate) mod restore;
 #[cfg(test)]
@@ -32,6 +39,7 @@ mod restore_pve9_tests;
 #[cfg(test)]
 mod restore_tests;
 pub(crate) mod returned;
+pub(crate) mod revert_steps;
 pub(crate) mod set_aside;
 #[cfg(test)]
 mod set_aside_tests;

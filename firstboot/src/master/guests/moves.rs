@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::time::SystemTime;
 
 use anyhow::Result;
+use cias_guests::{GuestMove, MoveMethod};
 use cias_host::files;
 use cias_host::system::Sysroot;
 use cias_platform::cluster::durability;
@@ -15,47 +16,61 @@ use cias_platform::guests::{GuestKind, config};
 use cias_platform::pmxcfs::cias::{MOVES_DIR, TAKEN_DIR};
 use serde::{Deserialize, Serialize};
 
+use super::archive;
+
 /// The extensions of the scripts that lie next to a container's configuration.
 const CONTAINER_SCRIPT_EXTENSIONS: [&str; 6] =
     ["start", "stop", "mount", "umount", "premount", "postumount"];
 
-/// How a guest gets to its new node.
+/// A move, and how far it has got.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub(crate) enum MoveMethod {
-    /// The guest's disks are on shared storage, so only its configuration moves.
-    Shared,
-    /// The guest is restored from this archive.
-    Restore(String),
-    /// The old node is alive, shuts the guest down and migrates it.
-    Migrate,
-}
-
-/// One guest's move.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct GuestMove {
-    pub(crate) id: u32,
-    /// The name of the old node.
-    pub(crate) from: String,
-    /// The name of the new node.
-    pub(crate) to: String,
-    #[serde(rename = "way")]
-    pub(crate) method: MoveMethod,
+pub(crate) struct MoveRecord {
+    #[serde(flatten)]
+    pub(crate) planned: GuestMove,
     /// The result, as a line for the mail. `None` while the move is open.
     pub(crate) outcome: Option<String>,
-    /// Earlier versions move only VMs, and do not write this field.
-    #[serde(default = "vm")]
-    pub(crate) kind: GuestKind,
-    /// The administrator has declared the old node dead.
+    /// The administrator has asked for the move.
     #[serde(default)]
     pub(crate) is_requested: bool,
-    /// What a finished restore has to tell the administrator; `None` until then.
-    #[serde(default)]
+    /// What the administrator should know. A restore is finished once this is `Some`.
     pub(crate) notes: Option<Vec<String>>,
+    /// A command follows the move, and reports its outcome.
+    #[serde(default)]
+    pub(crate) is_commanded: bool,
+    /// The old node has done its part in a command's migration or revert.
+    #[serde(default)]
+    pub(crate) is_handed_over: bool,
+    /// What has gone wrong, to follow "guest ID". An open move with a failure is the way back.
+    pub(crate) failure: Option<String>,
+    pub(crate) replaced_copy: Option<ReplacedCopy>,
 }
 
-const fn vm() -> GuestKind {
-    GuestKind::Vm
+/// The guest as it was before a revert.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ReplacedCopy {
+    /// The name under which it is set aside.
+    pub(crate) name: String,
+    pub(crate) was_running: bool,
+}
+
+/// A file of the journal.
+#[derive(Serialize, Deserialize)]
+#[serde(untagged)]
+enum StoredRecord {
+    /// Earlier releases skip this form. They would ignore new fields, and start a guest that stays
+    /// off.
+    Commanded {
+        commanded: MoveRecord,
+    },
+    Automatic(MoveRecord),
+}
+
+impl StoredRecord {
+    fn into_record(self) -> MoveRecord {
+        match self {
+            Self::Commanded { commanded: record } | Self::Automatic(record) => record,
+        }
+    }
 }
 
 /// A line about a guest of `node` for the mail and the log, with the current time.
@@ -70,76 +85,193 @@ fn taken_marker(root: &Sysroot, node: &str, id: u32) -> PathBuf {
     root.path(&format!("{TAKEN_DIR}/{node}.{id}"))
 }
 
+fn record_file(id: u32) -> String {
+    format!("{MOVES_DIR}/{id}")
+}
+
+/// The last move of a guest, unless its outcome has been reported.
+pub(crate) fn find(root: &Sysroot, id: u32) -> Result<Option<MoveRecord>> {
+    Ok(root
+        .try_read_json(&record_file(id))?
+        .map(StoredRecord::into_record))
+}
+
+pub(crate) fn find_open(root: &Sysroot, id: u32) -> Result<Option<MoveRecord>> {
+    Ok(find(root, id)?.filter(|record| record.outcome.is_none()))
+}
+
+/// Reads the text of one of the journal's files.
+pub(crate) fn parse(text: &str) -> Result<MoveRecord> {
+    Ok(serde_json::from_str::<StoredRecord>(text)?.into_record())
+}
+
 /// All moves that have not been reported to the administrator yet, in the order of their guest ids.
-pub(crate) fn all(root: &Sysroot) -> Vec<GuestMove> {
-    let ids: BTreeSet<u32> = root
-        .list_dir(MOVES_DIR)
-        .iter()
-        .filter_map(|name| name.parse().ok())
-        .collect();
-    ids.iter()
-        .filter_map(|id| root.read_json(&format!("{MOVES_DIR}/{id}")))
-        .collect()
+pub(crate) fn all(root: &Sysroot) -> Result<Vec<MoveRecord>> {
+    let names = root.try_list_dir(MOVES_DIR)?;
+    let ids: BTreeSet<u32> = names.iter().filter_map(|name| name.parse().ok()).collect();
+    let mut records = Vec::new();
+    for id in ids {
+        match find(root, id) {
+            // A damaged record must not stop the failover of other guests. Whatever touches its own
+            // guest calls `find`, and fails.
+            Err(error) if error.is::<serde_json::Error>() => {}
+            record => records.extend(record?),
+        }
+    }
+    Ok(records)
 }
 
 /// The moves that have no outcome yet.
-pub(crate) fn open(root: &Sysroot) -> Vec<GuestMove> {
-    all(root)
-        .into_iter()
-        .filter(|guest_move| guest_move.outcome.is_none())
-        .collect()
+pub(crate) fn open(root: &Sysroot) -> Result<Vec<MoveRecord>> {
+    let mut records = all(root)?;
+    records.retain(|record| record.outcome.is_none());
+    Ok(records)
 }
 
-impl GuestMove {
-    /// An automatic move of a VM.
-    pub(crate) fn new(id: u32, from: &str, to: &str, method: MoveMethod) -> Self {
+impl MoveRecord {
+    /// A move of the Master's, whose outcome is mailed.
+    pub(crate) fn automatic(planned: GuestMove) -> Self {
         Self {
-            id,
-            from: from.to_owned(),
-            to: to.to_owned(),
-            method,
+            planned,
             outcome: None,
-            kind: vm(),
             is_requested: false,
             notes: None,
+            is_commanded: false,
+            is_handed_over: false,
+            failure: None,
+            replaced_copy: None,
         }
     }
 
-    /// A copy of this move with an outcome.
-    #[must_use]
-    pub(crate) fn with_outcome(&self, outcome: &str) -> Self {
+    pub(crate) fn commanded(planned: GuestMove) -> Self {
         Self {
-            outcome: Some(timeline_line(self.id, &self.from, outcome)),
+            is_requested: true,
+            is_commanded: true,
+            ..Self::automatic(planned)
+        }
+    }
+
+    /// This record once the guest has reached its new node.
+    pub(crate) fn arrived(&self, root: &Sysroot) -> Self {
+        let GuestMove {
+            id,
+            from,
+            to,
+            method,
+            stays_off,
+            ..
+        } = &self.planned;
+        let place = format!("{} on {to}", if *stays_off { "is" } else { "runs" });
+        if self.failure.is_some() {
+            return self.failed(&format!("it {place}"));
+        }
+
+        let mut parts = vec![match method {
+            MoveMethod::Shared if from == to && !self.is_commanded => {
+                format!("stays on {to}, which came back before a restored copy had started")
+            }
+            MoveMethod::Shared => format!("{place}, with its own disks"),
+            MoveMethod::Migrate | MoveMethod::MigrateLive => format!("{place}, migrated"),
+            MoveMethod::Revert(_) => format!("{place}, with the disks that were set aside"),
+            MoveMethod::Restore(path) => format!(
+                "{place}, RESTORED from {}",
+                archive::path_with_age(root, path)
+            ),
+        }];
+        if method.is_restore() && from != to {
+            parts.push(format!(
+                "its later data are on {from}, which keeps them if it comes back"
+            ));
+        }
+        parts.extend(self.notes.iter().flatten().cloned());
+        Self {
+            outcome: Some(timeline_line(*id, from, &parts.join("; "))),
             ..self.clone()
         }
     }
 
-    /// Writes this move to the journal.
-    pub(crate) fn write(&self, root: &Sysroot) -> Result<()> {
-        cias_platform::pmxcfs::write_shared(
-            &root.path(&format!("{MOVES_DIR}/{}", self.id)),
-            serde_json::to_vec(self)?,
-        )
+    /// This record once the move has failed. `what` follows any earlier failure.
+    pub(crate) fn failed(&self, what: &str) -> Self {
+        let failure = match &self.failure {
+            Some(earlier) => format!("{earlier}; {what}"),
+            None => what.to_owned(),
+        };
+        Self {
+            outcome: Some(timeline_line(self.planned.id, &self.planned.from, &failure)),
+            failure: Some(failure),
+            ..self.clone()
+        }
     }
 
-    /// Removes this move from the journal.
+    /// The move back to the old node, after a `failure` on the new one.
+    pub(super) fn reversed(&self, method: MoveMethod, failure: String) -> Self {
+        let mut planned = GuestMove {
+            method,
+            ..self.planned.clone()
+        };
+        std::mem::swap(&mut planned.from, &mut planned.to);
+        Self {
+            is_requested: self.is_requested,
+            is_commanded: self.is_commanded,
+            failure: Some(failure),
+            ..Self::automatic(planned)
+        }
+    }
+
+    /// Where the old node's configuration of the guest is during a restore.
+    pub(crate) fn aside_file(&self) -> String {
+        config::set_aside_file(self.planned.kind, &self.planned.from, self.planned.id)
+    }
+
+    /// The node that has the guest now. The placeholder of an unfinished restore does not count.
+    pub(crate) fn owner(&self, root: &Sysroot) -> Result<Option<String>> {
+        let id = self.planned.id;
+        if self.planned.method.is_restore() && config::restore_placeholder(root, id)?.is_some() {
+            return Ok(None);
+        }
+        Ok(config::find_guest(root, id)?.map(|(owner, _)| owner))
+    }
+
+    /// Writes this record to the journal, so that it survives a power cut.
+    pub(crate) fn write(&self, root: &Sysroot) -> Result<()> {
+        let stored = if self.is_commanded {
+            StoredRecord::Commanded {
+                commanded: self.clone(),
+            }
+        } else {
+            StoredRecord::Automatic(self.clone())
+        };
+        let file = root.path(&record_file(self.planned.id));
+        cias_platform::pmxcfs::write_shared(&file, serde_json::to_vec(&stored)?)?;
+        durability::sync_pmxcfs(root)
+    }
+
+    /// Removes this record from the journal, unless another has replaced it.
     pub(crate) fn remove(&self, root: &Sysroot) -> Result<()> {
-        files::remove(&root.path(&format!("{MOVES_DIR}/{}", self.id)))
+        if find(root, self.planned.id)?.as_ref() == Some(self) {
+            files::remove(&root.path(&record_file(self.planned.id)))?;
+        }
+        Ok(())
     }
 
     /// Takes the guest away from its dead node. Idempotent.
     pub(crate) fn take_guest(&self, root: &Sysroot, disks: DiskSharing) -> Result<()> {
-        let Self {
-            id, kind, from, to, ..
-        } = self;
+        let GuestMove {
+            id,
+            kind,
+            from,
+            to,
+            method,
+            ..
+        } = &self.planned;
         if disks != DiskSharing::Local {
             cias_platform::pmxcfs::write_shared(&taken_marker(root, from, *id), "")?;
         }
         self.write(root)?;
 
         let old_config = kind.config_file(from, *id);
-        if root.exists(&old_config) {
-            if self.method == MoveMethod::Shared {
+        if root.try_exists(&old_config)? {
+            if *method == MoveMethod::Shared {
                 reassign(root, *kind, *id, from, to)?;
             } else {
                 // The restore needs the guest's id to be free.
@@ -154,24 +286,24 @@ impl GuestMove {
 
     /// Gives a guest that has not run on its new node back to the old one.
     pub(crate) fn undo(&self, root: &Sysroot) -> Result<()> {
-        let Self {
-            id, kind, from, to, ..
-        } = self;
+        let GuestMove {
+            id,
+            kind,
+            from,
+            to,
+            method,
+            ..
+        } = &self.planned;
         let new_config = kind.config_file(to, *id);
         let old_config = config::set_aside_file(*kind, from, *id);
 
-        if self.method == MoveMethod::Shared && root.exists(&new_config) {
+        if *method == MoveMethod::Shared && root.try_exists(&new_config)? {
             reassign(root, *kind, *id, to, from)?;
-        } else if self.method != MoveMethod::Shared && root.exists(&old_config) {
-            // The new node then sets the restored disks aside, so that they block no later
-            // migration.
-            if root.exists(&new_config) {
-                files::rename(
-                    &root.path(&new_config),
-                    &root.path(&config::set_aside_file(*kind, to, *id)),
-                )?;
+        } else if *method != MoveMethod::Shared && root.try_exists(&old_config)? {
+            if root.try_exists(&new_config)? {
+                self.withdraw_restored_config(root)?;
             }
-            if config::find_guest(root, *id).is_none() {
+            if config::find_guest(root, *id)?.is_none() {
                 files::rename(
                     &root.path(&old_config),
                     &root.path(&kind.config_file(from, *id)),
@@ -179,27 +311,62 @@ impl GuestMove {
             }
         }
 
-        if root.exists(&kind.config_file(from, *id)) {
+        if root.try_exists(&kind.config_file(from, *id))? {
             files::remove(&taken_marker(root, from, *id))?;
         }
         durability::sync_pmxcfs(root)
     }
+
+    fn withdraw_restored_config(&self, root: &Sysroot) -> Result<()> {
+        let GuestMove { id, kind, to, .. } = &self.planned;
+        let file = kind.config_file(to, *id);
+        // The administrator may have given the free id to a new guest.
+        let previous = GuestConfig::read(root, &self.aside_file())?;
+        if !archive::is_same_guest(&previous, &GuestConfig::read(root, &file)?) {
+            return Ok(());
+        }
+
+        if self.planned.is_in_place() {
+            return files::remove(&root.path(&file));
+        }
+        // The new node then sets the restored disks aside, so that they block no later migration.
+        files::rename(
+            &root.path(&file),
+            &root.path(&config::set_aside_file(*kind, to, *id)),
+        )
+    }
 }
 
-/// The file that exists while `cias remove` restores a guest of `node`, which it does without a
-/// [`GuestMove`].
-pub(crate) fn adoption_marker(kind: GuestKind, node: &str, id: u32) -> String {
-    format!("{}.adopting", kind.config_file(node, id))
+/// Gives a guest back to `node` if `cias remove` of release 0.2.0 has not finished restoring it.
+/// That release marks such a restore with a file beside the configuration. Returns whether it has.
+pub(crate) fn cancel_adoption(
+    root: &Sysroot,
+    kind: GuestKind,
+    node: &str,
+    id: u32,
+) -> Result<bool> {
+    let file = kind.config_file(node, id);
+    let marker = format!("{file}.adopting");
+    if !root.try_exists(&marker)? {
+        return Ok(false);
+    }
+
+    if let Some(placeholder) = config::restore_placeholder(root, id)? {
+        files::remove(&root.path(&placeholder))?;
+    }
+    let is_unfinished = config::find_guest(root, id)?.is_none();
+    if is_unfinished {
+        files::rename(
+            &root.path(&config::set_aside_file(kind, node, id)),
+            &root.path(&file),
+        )?;
+    }
+    files::remove(&root.path(&marker))?;
+    Ok(is_unfinished)
 }
 
 /// Moves the configuration of a guest to the node `to`, which must be able to reach its disks.
-pub(crate) fn reassign(
-    root: &Sysroot,
-    kind: GuestKind,
-    id: u32,
-    from: &str,
-    to: &str,
-) -> Result<()> {
+fn reassign(root: &Sysroot, kind: GuestKind, id: u32, from: &str, to: &str) -> Result<()> {
     if kind == GuestKind::OpenVz {
         for extension in CONTAINER_SCRIPT_EXTENSIONS {
             let script = |node| {
@@ -224,35 +391,43 @@ pub(crate) fn reassign(
 /// restore fails, and the guest never belongs to two nodes.
 pub(crate) fn cancel_restores(root: &Sysroot, node: &str) -> Result<Vec<u32>> {
     let mut cancelled = Vec::new();
-    for guest_move in open(root) {
-        let aside = config::set_aside_file(guest_move.kind, node, guest_move.id);
-        let is_being_restored = guest_move.from == node
-            && matches!(guest_move.method, MoveMethod::Restore(_))
-            && root.exists(&aside);
-        if !is_being_restored || config::find_guest(root, guest_move.id).is_some() {
+    for record in open(root)? {
+        let planned = &record.planned;
+        let GuestMove { id, kind, .. } = *planned;
+        let is_being_restored = planned.from == node
+            && planned.method.is_restore()
+            && !planned.is_in_place()
+            && root.try_exists(&record.aside_file())?;
+        if !is_being_restored || config::find_guest(root, id)?.is_some() {
             continue;
         }
 
         files::rename(
-            &root.path(&aside),
-            &root.path(&guest_move.kind.config_file(node, guest_move.id)),
+            &root.path(&record.aside_file()),
+            &root.path(&kind.config_file(node, id)),
         )?;
-        // A node that has rebooted must start the guest, because it did not own it when it booted.
-        GuestMove {
-            kind: guest_move.kind,
-            ..GuestMove::new(guest_move.id, node, node, MoveMethod::Shared)
+        if planned.stays_off {
+            record
+                .failed(&format!("stays on {node}, which has come back"))
+                .write(root)?;
+        } else {
+            // A node that has rebooted must start the guest, because it did not own it then.
+            let restart = GuestMove {
+                kind,
+                ..GuestMove::new(id, node, node, MoveMethod::Shared)
+            };
+            MoveRecord::automatic(restart).write(root)?;
         }
-        .write(root)?;
-        files::remove(&taken_marker(root, node, guest_move.id))?;
+        files::remove(&taken_marker(root, node, id))?;
         durability::sync_pmxcfs(root)?;
-        cancelled.push(guest_move.id);
+        cancelled.push(id);
     }
     Ok(cancelled)
 }
 
 /// Removes the markers of taken guests for each node that `has_no_old_writes` any more.
 pub(crate) fn forget_taken(root: &Sysroot, has_no_old_writes: impl Fn(&str) -> bool) -> Result<()> {
-    for marker in root.list_dir(TAKEN_DIR) {
+    for marker in root.try_list_dir(TAKEN_DIR)? {
         if marker.split('.').next().is_some_and(&has_no_old_writes) {
             files::remove(&root.path(&format!("{TAKEN_DIR}/{marker}")))?;
         }
@@ -275,14 +450,14 @@ pub(crate) struct GuestOwnership {
 
 impl GuestOwnership {
     pub(crate) fn read(root: &Sysroot, node: &str) -> Result<Self> {
-        let markers = root.list_dir(TAKEN_DIR);
+        let markers = root.try_list_dir(TAKEN_DIR)?;
         let owned = config::vms_of_node(root, node)?;
         let taken = markers
             .iter()
             .filter_map(|name| name.strip_prefix(node)?.strip_prefix('.')?.parse().ok());
         let taken = taken.filter(|id| !owned.contains(id)).collect();
 
-        let mut superseded = config::set_aside_guests(root, node, GuestKind::Vm);
+        let mut superseded = config::set_aside_guests(root, node, GuestKind::Vm)?;
         superseded.retain(|id| {
             let guest = GuestConfig::read(root, &config::set_aside_vm_file(node, *id));
             !owned.contains(id) && guest.is_ok_and(|guest| guest.disk_sharing == DiskSharing::Local)

@@ -36,7 +36,9 @@ pub(crate) fn merge_vm(
     // Keep the current settings, and replace each lost disk.
     for line in current_lines(text).filter(|line| !line.is_empty()) {
         let key = parse_setting_line(line).map_or("", |(key, _)| key);
-        if ["lock", "parent", "template"].contains(&key) || key.starts_with("unused") {
+        // Only Proxmox VE 9 makes base images again when it restores a template.
+        let is_former_template = key == "template" && !restored.is_template;
+        if ["lock", "parent"].contains(&key) || is_former_template || key.starts_with("unused") {
             continue;
         }
         let Some(disk) = current
@@ -80,8 +82,10 @@ pub(crate) fn merge_vm(
         .volumes_with_role(VolumeRole::Disk)
         .filter(|copy| !attached.contains(&copy.name))
     {
-        let is_needless = archived
-            .is_some_and(|archived| duplicates_current_disk(copy, current, archived, is_lost));
+        // A base image is immutable, so only Proxmox VE can delete it.
+        let is_needless = !restored.is_template
+            && archived
+                .is_some_and(|archived| duplicates_current_disk(copy, current, archived, is_lost));
         match &copy.path {
             Some(file) if is_needless => merged.needless_copies.push(file.clone()),
             _ => {
@@ -192,8 +196,9 @@ pub(crate) fn merge_lxc(current: &str, restored: &str) -> String {
         parse_setting_line(line)
             .is_some_and(|(key, _)| names.contains(&key.trim_end_matches(char::is_numeric)))
     };
-    // The owners of the restored files depend on `unprivileged`.
-    let is_from_archive = |line: &&str| has_key(line, &["rootfs", "mp", "unprivileged"]);
+    // The owners of the restored files depend on `unprivileged`, and their volumes on `template`.
+    let is_from_archive =
+        |line: &&str| has_key(line, &["rootfs", "mp", "unprivileged", "template"]);
     let is_obsolete = |line: &&str| line.is_empty() || has_key(line, &["unused", "parent", "lock"]);
 
     let mut lines: Vec<&str> = current_lines(current)
@@ -246,6 +251,26 @@ pub(crate) fn eject(text: &str, drives: &[&Volume]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_template_stays_one_if_the_restore_has_made_base_images() {
+        let parse =
+            |text| GuestConfig::parse(cias_platform::guests::GuestKind::Vm, 9, text, &[].into());
+        let current = "scsi0: local-lvm:base-9-disk-1\ntemplate: 1\n";
+        for restored in [
+            "scsi0: local-lvm:base-9-disk-0\ntemplate: 1\n",
+            "scsi0: local-lvm:vm-9-disk-0\n",
+        ] {
+            let merged = merge_vm(
+                current,
+                &parse(current),
+                None,
+                &parse(restored),
+                &Volume::is_local,
+            );
+            assert_eq!(merged.text, restored);
+        }
+    }
 
     #[test]
     fn a_restored_lxc_container_keeps_its_settings_and_loses_its_snapshots() {

@@ -81,7 +81,8 @@ impl GuestRestore<'_> {
 
     fn unpack(&self, guest: &GuestConfig, archive: &str) -> Result<()> {
         let root = &self.system.root;
-        if !root.exists(self.previous_config) || config::find_guest(root, guest.id).is_some() {
+        if !root.try_exists(self.previous_config)? || config::find_guest(root, guest.id)?.is_some()
+        {
             return Err(ErrorClass::Refused.error(format!("a node has guest {} again", guest.id)));
         }
 
@@ -251,7 +252,7 @@ pub(crate) fn remove_placeholder(
     id: u32,
 ) -> Result<()> {
     let file = kind.config_file(node, id);
-    if config::restore_placeholder(root, id).as_ref() == Some(&file) {
+    if config::restore_placeholder(root, id)?.as_ref() == Some(&file) {
         files::remove(&root.path(&file))?;
     }
     Ok(())

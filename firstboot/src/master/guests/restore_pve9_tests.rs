@@ -1,6 +1,7 @@
 //! Restores on Proxmox VE 9, with fake programs that behave as their sources say.
 
 use anyhow::Result;
+use cias_guests::{GuestMove, MoveMethod};
 use cias_host::outcome::ErrorClass;
 use cias_host::runner::Output;
 use cias_host::system::Sysroot;
@@ -11,8 +12,8 @@ use cias_platform::programs::Pve9Fake;
 use cias_platform::testing::mark_as_pve9;
 
 use super::archive::{BackupArchive, RestoreTrigger};
-use super::move_steps::{self, MoveStep};
-use super::moves::{GuestMove, MoveMethod};
+use super::executor::{self, MoveStep};
+use super::moves::MoveRecord;
 use super::restore::GuestRestore;
 use super::restore_tests::{cluster, put};
 
@@ -128,7 +129,7 @@ fn a_restore_that_fails_is_repeated_frees_the_id_and_keeps_the_firewall_rules() 
 
     assert_fails(restored, ErrorClass::Failed, "no space left");
     assert_eq!(count_calls(&fake, "qmrestore"), 3);
-    assert_eq!(config::find_guest(&root, 101), None);
+    assert_eq!(config::find_guest(&root, 101).unwrap(), None);
     assert_eq!(root.read_text(&firewall).unwrap(), "current rules");
 }
 
@@ -142,8 +143,8 @@ fn a_restore_that_was_interrupted_begins_again_and_makes_way_for_the_cloud_init_
         put(&root, &file, placeholder);
         let guest_move = GuestMove::new(101, "a", "b", MoveMethod::Restore(VM_ARCHIVE.to_owned()));
         assert_eq!(
-            move_steps::next_step(&root, "b", &guest_move),
-            Some(MoveStep::Restore(VM_ARCHIVE))
+            executor::next_step(&root, &MoveRecord::automatic(guest_move)).unwrap(),
+            Some(("b", MoveStep::Restore(VM_ARCHIVE)))
         );
 
         let written = root.clone();

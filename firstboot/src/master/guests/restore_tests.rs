@@ -2,6 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
+use cias_guests::{GuestMove, MoveMethod};
 use cias_host::files;
 use cias_host::runner::Output;
 use cias_host::system::Sysroot;
@@ -10,8 +11,9 @@ use cias_platform::guests::config::GuestConfig;
 use cias_platform::guests::{GuestKind, config};
 use cias_platform::programs::Fake;
 
-use super::moves::{self, GuestMove, GuestOwnership, MoveMethod};
-use super::{archive, move_steps};
+use super::archive;
+use super::executor::{self, MoveExecutor, MoveLock};
+use super::moves::{self, GuestOwnership, MoveRecord};
 use crate::services::backup;
 
 const NEW_ARCHIVE: &str = "/mnt/mfs/a/dump/vzdump-qemu-101-2020_01_08-02_00_01.vma";
@@ -35,18 +37,22 @@ pub(super) fn put(root: &Sysroot, file: &str, text: &str) {
 }
 
 /// Takes the VM 101, which has the configuration `text`, from a for b.
-fn take(root: &Sysroot, text: &str, guest_move: &GuestMove) {
-    put(root, &guest_move.kind.config_file("a", 101), text);
-    let disks = GuestConfig::read(root, &guest_move.kind.config_file("a", 101))
+fn take(root: &Sysroot, text: &str, record: &MoveRecord) {
+    put(root, &record.planned.kind.config_file("a", 101), text);
+    let disks = GuestConfig::read(root, &record.planned.kind.config_file("a", 101))
         .unwrap()
         .disk_sharing;
     for _ in 0..2 {
-        guest_move.take_guest(root, disks).unwrap();
+        record.take_guest(root, disks).unwrap();
     }
 }
 
-fn restore_move() -> GuestMove {
-    GuestMove::new(101, "a", "b", MoveMethod::Restore(NEW_ARCHIVE.to_owned()))
+fn move_by(method: MoveMethod) -> MoveRecord {
+    MoveRecord::automatic(GuestMove::new(101, "a", "b", method))
+}
+
+fn restore_move() -> MoveRecord {
+    move_by(MoveMethod::Restore(NEW_ARCHIVE.to_owned()))
 }
 
 /// Fake programs: an archive is just the text of its configuration, and a restore writes
@@ -67,18 +73,21 @@ fn fake_programs(root: &Sysroot, restored: &str) -> Fake {
 
 /// Does all steps of the open move, and returns its outcome.
 fn finish_move(root: &Sysroot, fake: &Fake) -> String {
-    while let Some(guest_move) = moves::open(root).pop() {
-        let step = ["a", "b"]
-            .iter()
-            .find_map(|node| move_steps::next_step(root, node, &guest_move))
-            .unwrap();
-        move_steps::carry_out(&fake.on(root.clone()), &guest_move, step, None).unwrap();
+    let lock = MoveLock::wait_for(root, 101).unwrap();
+    while let Some(record) = moves::find_open(root, 101).unwrap() {
+        let (own_name, _) = executor::next_step(root, &record).unwrap().unwrap();
+        let executor = MoveExecutor {
+            system: &fake.on(root.clone()),
+            own_name,
+            gateway: None,
+        };
+        executor.advance(&lock).unwrap();
     }
-    moves::all(root).pop().unwrap().outcome.unwrap()
+    moves::all(root).unwrap().pop().unwrap().outcome.unwrap()
 }
 
 fn owner(root: &Sysroot) -> String {
-    config::find_guest(root, 101).unwrap().0
+    config::find_guest(root, 101).unwrap().unwrap().0
 }
 
 #[test]
@@ -173,7 +182,7 @@ fn an_archive_of_another_guest_or_with_other_arguments_is_refused() {
         take(
             &root,
             WEB_VM_CONFIG,
-            &GuestMove {
+            &MoveRecord {
                 is_requested,
                 ..restore_move()
             },
@@ -332,7 +341,7 @@ fn a_restore_that_was_cut_short_before_the_settings_is_finished_and_deletes_noth
         r#"{{"id":101,"from":"a","to":"b","way":{{"restore":"{NEW_ARCHIVE}"}},"outcome":null}}"#
     );
     put(&root, "/etc/pve/priv/cias/moves/101", &released);
-    assert_eq!(moves::open(&root), [restore_move()]);
+    assert_eq!(moves::open(&root).unwrap(), [restore_move()]);
     put(
         &root,
         &config::set_aside_vm_file("a", 101),
@@ -404,7 +413,7 @@ fn a_node_that_returns_after_the_copy_does_not_get_the_guest_back() {
 
     moves::cancel_restores(&root, "a").unwrap();
     assert_eq!(
-        (owner(&root).as_str(), moves::open(&root)),
+        (owner(&root).as_str(), moves::open(&root).unwrap()),
         ("b", vec![restore_move()])
     );
 }
@@ -415,9 +424,27 @@ fn a_guest_that_does_not_start_goes_back_unless_its_node_was_declared_dead() {
     for (text, method, failing, is_requested, wanted) in [
         (shared, MoveMethod::Shared, "qm start", false, "a"),
         (shared, MoveMethod::Shared, "qm start", true, "b"),
-        (WEB_VM_CONFIG, restore_move().method, "qm start", false, "a"),
-        (WEB_VM_CONFIG, restore_move().method, "qm start", true, "b"),
-        (WEB_VM_CONFIG, restore_move().method, "qmrestore", true, "a"),
+        (
+            WEB_VM_CONFIG,
+            restore_move().planned.method,
+            "qm start",
+            false,
+            "a",
+        ),
+        (
+            WEB_VM_CONFIG,
+            restore_move().planned.method,
+            "qm start",
+            true,
+            "b",
+        ),
+        (
+            WEB_VM_CONFIG,
+            restore_move().planned.method,
+            "qmrestore",
+            true,
+            "a",
+        ),
     ] {
         let tree = cluster();
         let root = tree.root();
@@ -425,10 +452,9 @@ fn a_guest_that_does_not_start_goes_back_unless_its_node_was_declared_dead() {
         take(
             &root,
             text,
-            &GuestMove {
-                method,
+            &MoveRecord {
                 is_requested,
-                ..restore_move()
+                ..move_by(method)
             },
         );
         let fake = if failing == "qmrestore" {
@@ -463,7 +489,7 @@ fn a_takeover_ejects_only_the_media_that_the_new_node_lacks() {
     take(
         &root,
         &format!("{missing}{rest}"),
-        &GuestMove::new(101, "a", "b", MoveMethod::Shared),
+        &move_by(MoveMethod::Shared),
     );
     let fake = Fake::default();
 
@@ -480,6 +506,21 @@ fn a_takeover_ejects_only_the_media_that_the_new_node_lacks() {
 }
 
 #[test]
+fn a_guest_that_is_given_back_has_its_media_again() {
+    let tree = cluster();
+    let root = tree.root();
+    let text = "ide0: local:iso/debian.iso,media=cdrom\n";
+    take(&root, text, &move_by(MoveMethod::Shared));
+
+    finish_move(&root, &Fake::default().fails("qm start", 255, "no"));
+
+    assert_eq!(
+        root.read_text(&config::vm_config_file("a", 101)).unwrap(),
+        text
+    );
+}
+
+#[test]
 fn a_guest_that_cannot_be_migrated_runs_where_it_was() {
     let tree = cluster();
     let root = tree.root();
@@ -488,9 +529,7 @@ fn a_guest_that_cannot_be_migrated_runs_where_it_was() {
         &config::vm_config_file("a", 101),
         "virtio0: a_mfs:101/1.raw\n",
     );
-    GuestMove::new(101, "a", "b", MoveMethod::Migrate)
-        .write(&root)
-        .unwrap();
+    move_by(MoveMethod::Migrate).write(&root).unwrap();
     let fake = Fake::default().fails("qm migrate", 255, "no");
 
     assert!(finish_move(&root, &fake).contains("it runs on a again"));
@@ -518,10 +557,10 @@ fn a_container_is_restored_under_the_same_rules_and_into_no_existing_directory()
         take(
             &root,
             own,
-            &GuestMove {
+            &MoveRecord::automatic(GuestMove {
                 kind: GuestKind::OpenVz,
                 ..GuestMove::new(101, "a", "b", MoveMethod::Restore(planned))
-            },
+            }),
         );
         let writer = root.clone();
         let fake = Fake::default()

@@ -51,10 +51,10 @@ pub(crate) fn leftovers(
     root: &Sysroot,
     own_name: &str,
     former_names: &[String],
-) -> Vec<LeftoverConfig> {
+) -> Result<Vec<LeftoverConfig>> {
     let mut leftovers = Vec::new();
     for kind in GuestKind::ALL {
-        for id in config::set_aside_guests(root, own_name, kind) {
+        for id in config::set_aside_guests(root, own_name, kind)? {
             leftovers.push(LeftoverConfig {
                 id,
                 kind,
@@ -66,7 +66,7 @@ pub(crate) fn leftovers(
         let prefix = format!("{}-", kind.dir_name());
         for former in former_names {
             let directory = format!("{REMOVED_NODES_DIR}/{former}");
-            for name in root.list_dir(&directory) {
+            for name in root.try_list_dir(&directory)? {
                 let id = name
                     .strip_prefix(&prefix)
                     .and_then(|rest| rest.strip_suffix(".conf.dead")?.parse().ok());
@@ -81,7 +81,7 @@ pub(crate) fn leftovers(
             }
         }
     }
-    leftovers
+    Ok(leftovers)
 }
 
 /// Shuts the old copy of a guest down and sets it aside, as far as that is safe now. Returns the
@@ -98,23 +98,17 @@ pub(crate) fn retire_old_copy(
         file,
         former_name,
     } = leftover;
-    let is_moving = || {
-        moves::open(root)
-            .iter()
-            .any(|guest_move| guest_move.id == *id)
-    };
-    let owner = config::find_guest(root, *id);
+    let is_moving = || moves::find_open(root, *id).map(|open| open.is_some());
+    let owner = config::find_guest(root, *id)?;
 
     match &owner {
-        None if is_moving() => return Ok(None),
-        None if root.exists(&moves::adoption_marker(*kind, own_name, *id)) => {
-            log::info!("guests: {id} stays here, as its restore has not ended");
-            files::rename(
-                &root.path(file),
-                &root.path(&kind.config_file(own_name, *id)),
-            )?;
-            files::remove(&root.path(&moves::adoption_marker(*kind, own_name, *id)))?;
-            return Ok(None);
+        None if is_moving()? => return Ok(None),
+        None => {
+            let is_kept = moves::cancel_adoption(root, *kind, own_name, *id)?;
+            if is_kept {
+                log::info!("guests: {id} stays here, as its restore has not ended");
+                return Ok(None);
+            }
         }
         // A process or a disk of the guest may just be arriving here.
         Some((node, kind))
@@ -138,7 +132,7 @@ pub(crate) fn retire_old_copy(
     // The new node needs the configuration until its copy runs, and gives the guest back if that
     // fails.
     let _lock = set_aside::lock(root)?;
-    if is_moving() || !root.exists(file) {
+    if is_moving()? || !root.try_exists(file)? {
         return Ok(None);
     }
 
@@ -148,10 +142,11 @@ pub(crate) fn retire_old_copy(
     };
     let has_disks =
         !moved.is_empty() || !set_aside::abandoned_volumes(root, own_name, &guest)?.is_empty();
-    if !has_disks && set_aside::unfinished_copy(root, own_name, *id).is_none() {
+    if !has_disks && set_aside::unfinished_copy(root, own_name, *id)?.is_none() {
         files::remove(&root.path(file))?;
         return Ok(None);
     }
 
-    set_aside::set_guest_aside(system, own_name, &guest, file, moved).map(Some)
+    let name = set_aside::name_for_copy(root, own_name, *id)?;
+    set_aside::set_guest_aside(system, own_name, &name, &guest, file, moved).map(Some)
 }

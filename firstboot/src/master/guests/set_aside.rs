@@ -11,6 +11,7 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::{Result, bail, ensure};
 use cias_host::files;
+use cias_host::outcome::ErrorClass;
 use cias_host::system::{Sysroot, System};
 use cias_machine::facts::disks::format_gigabytes;
 use cias_platform::cluster::durability;
@@ -54,23 +55,52 @@ fn record_file(name: &str) -> String {
     format!("{SET_ASIDE_DIR}/{name}")
 }
 
+pub(super) fn read(root: &Sysroot, name: &str) -> Result<Option<SetAsideCopy>> {
+    root.try_read_json(&record_file(name))
+}
+
 /// The copies on all nodes, including those whose files the administrator has deleted.
-pub(crate) fn all(root: &Sysroot) -> Vec<SetAsideCopy> {
+pub(crate) fn all(root: &Sysroot) -> Result<Vec<SetAsideCopy>> {
     let mut copies = Vec::new();
-    for name in root.list_dir(SET_ASIDE_DIR) {
-        if let Some(copy) = root.read_json::<SetAsideCopy>(&record_file(&name))
-            && copy.name == name
-        {
-            copies.push(copy);
+    for name in root.try_list_dir(SET_ASIDE_DIR)? {
+        // A name with a dot is that of a record which is just being written.
+        if !name.contains('.') {
+            copies.extend(read(root, &name)?);
         }
     }
-    copies
+    Ok(copies)
+}
+
+pub(crate) fn find(root: &Sysroot, name: &str) -> Result<SetAsideCopy> {
+    let copies = all(root)?;
+    if let Some(copy) = copies.iter().find(|copy| copy.name == name) {
+        return Ok(copy.clone());
+    }
+
+    let names: Vec<&str> = copies.iter().map(|copy| copy.name.as_str()).collect();
+    let known = if names.is_empty() {
+        "there is none".to_owned()
+    } else {
+        names.join(", ")
+    };
+    Err(ErrorClass::BadInput.error(format!(
+        "found {name:?}, wanted a copy that was set aside: {known}"
+    )))
+}
+
+/// Undoes the renames of a failed [`SetAsideCopy::reinstate`]. No node may have the guest.
+pub(super) fn keep_aside(system: &System, name: &str) -> Result<()> {
+    let _lock = lock(&system.root)?;
+    match read(&system.root, name)? {
+        Some(copy) => copy.rename_disks(system),
+        None => Ok(()),
+    }
 }
 
 /// The copies of which this node still has disks.
 pub(crate) fn on_node(system: &System, own_name: &str) -> Result<Vec<SetAsideCopy>> {
     let mut copies = Vec::new();
-    for copy in all(&system.root) {
+    for copy in all(&system.root)? {
         if copy.node == own_name && copy.has_any_disk(system, |file| &file.kept)? {
             copies.push(copy);
         }
@@ -81,7 +111,7 @@ pub(crate) fn on_node(system: &System, own_name: &str) -> Result<Vec<SetAsideCop
 /// Removes the record of each copy on this node whose disks the administrator has deleted.
 pub(crate) fn forget_deleted(system: &System, own_name: &str) -> Result<()> {
     let root = &system.root;
-    for copy in all(root) {
+    for copy in all(root)? {
         if copy.node == own_name && copy.is_complete && copy.is_deleted(system)? {
             files::remove(&root.path(&record_file(&copy.name)))?;
         }
@@ -118,7 +148,7 @@ pub(crate) fn files_moved_at_rejoin(
 
 /// Assigns the copies that this server had under the name `former` to its new name.
 pub(crate) fn follow_rejoin(root: &Sysroot, former: &str, own_name: &str) -> Result<()> {
-    for mut copy in all(root).into_iter().filter(|copy| copy.node == former) {
+    for mut copy in all(root)?.into_iter().filter(|copy| copy.node == former) {
         own_name.clone_into(&mut copy.node);
         for file in &mut copy.files {
             if let Some(moved) = moved_at_rejoin(root, former, &file.kept) {
@@ -157,7 +187,11 @@ pub(crate) fn abandoned_volumes(
 
     let mut abandoned: Vec<Volume> = Vec::new();
     for volume in guest.volumes.iter().chain(&guest.snapshot_volumes) {
-        let exists = volume.path.as_ref().is_none_or(|path| root.exists(path));
+        // A disk that cannot be looked at may well exist.
+        let exists = volume
+            .path
+            .as_ref()
+            .is_none_or(|path| root.try_exists(path).unwrap_or(true));
         let is_listed = abandoned.iter().any(|earlier| earlier.name == volume.name);
         if volume.is_local()
             && volume.role != VolumeRole::Cd
@@ -173,28 +207,25 @@ pub(crate) fn abandoned_volumes(
 
 /// Sets the stopped `guest` aside on this node, and removes `file`, its renamed configuration. This
 /// can safely be repeated after a crash. `moved` are the files that already have new names. The
-/// caller holds the [`lock`].
+/// caller holds the [`lock`], and has the copy's `name` from [`name_for_copy`].
 pub(crate) fn set_guest_aside(
     system: &System,
     own_name: &str,
+    name: &str,
     guest: &GuestConfig,
     file: &str,
     moved: Vec<RenamedFile>,
 ) -> Result<SetAsideCopy> {
     let root = &system.root;
-    let mut copy = match unfinished_copy(root, own_name, guest.id) {
+    let mut copy = match read(root, name)? {
         Some(copy) => copy,
-        None => plan_copy(system, own_name, guest, root.read_text(file)?, moved)?,
+        None => plan_copy(system, own_name, name, guest, root.read_text(file)?, moved)?,
     };
     // The record is written first, so that a crash cannot leave renamed files that nothing
     // describes.
     copy.write(root)?;
 
-    for RenamedFile { original, kept } in &copy.files {
-        if !local_disk::exists(system, kept)? && local_disk::exists(system, original)? {
-            local_disk::rename(system, original, kept)?;
-        }
-    }
+    copy.rename_disks(system)?;
 
     copy.is_complete = true;
     copy.write(root)?;
@@ -203,26 +234,48 @@ pub(crate) fn set_guest_aside(
 }
 
 /// The copy of the guest `id` on this node whose renaming was interrupted.
-pub(crate) fn unfinished_copy(root: &Sysroot, own_name: &str, id: u32) -> Option<SetAsideCopy> {
-    all(root)
+pub(crate) fn unfinished_copy(
+    root: &Sysroot,
+    own_name: &str,
+    id: u32,
+) -> Result<Option<SetAsideCopy>> {
+    Ok(all(root)?
         .into_iter()
-        .find(|copy| copy.node == own_name && copy.id == id && !copy.is_complete)
+        .find(|copy| copy.node == own_name && copy.id == id && !copy.is_complete))
 }
 
-/// Chooses the copy's name, and the new name of each file. Changes nothing.
+/// The name of the guest's unfinished copy on this node, or else a new one.
+pub(crate) fn name_for_copy(root: &Sysroot, own_name: &str, id: u32) -> Result<String> {
+    if let Some(copy) = unfinished_copy(root, own_name, id)? {
+        return Ok(copy.name);
+    }
+    let name_at = |time| format!("{id}-{}-{own_name}", compact_timestamp(time));
+    let mut time = SystemTime::now();
+    while root.try_exists(&record_file(&name_at(time)))? {
+        time += Duration::from_secs(1);
+    }
+    Ok(name_at(time))
+}
+
+/// Undoes what a failed [`set_guest_aside`] has done to the disks. The caller holds the [`lock`].
+pub(super) fn cancel(system: &System, name: &str) -> Result<()> {
+    if let Some(copy) = read(&system.root, name)? {
+        copy.rename_disks_back(system)?;
+    }
+    files::remove(&system.root.path(&record_file(name)))
+}
+
+/// Chooses the new name of each file. Changes nothing.
 fn plan_copy(
     system: &System,
     own_name: &str,
+    name: &str,
     guest: &GuestConfig,
     config: String,
     mut files: Vec<RenamedFile>,
 ) -> Result<SetAsideCopy> {
     let root = &system.root;
-    let name_at = |time| format!("{}-{}-{own_name}", guest.id, compact_timestamp(time));
-    let mut time = SystemTime::now();
-    while root.exists(&record_file(&name_at(time))) {
-        time += Duration::from_secs(1);
-    }
+    let timestamp = name.split('-').nth(1).unwrap_or(name);
 
     for volume in abandoned_volumes(root, own_name, guest)? {
         // A path that is on no storage may be a device, and linked clones need a template's image
@@ -237,7 +290,7 @@ fn plan_copy(
         }
 
         for original in local_disk::parts_of(system, &volume)? {
-            let kept = local_disk::set_aside_name(&original, &compact_timestamp(time));
+            let kept = local_disk::set_aside_name(&original, timestamp);
             ensure!(!local_disk::exists(system, &kept)?, "{kept} exists already");
             files.push(RenamedFile { original, kept });
         }
@@ -245,7 +298,7 @@ fn plan_copy(
 
     let GuestConfig { id, kind, .. } = *guest;
     Ok(SetAsideCopy {
-        name: name_at(time),
+        name: name.to_owned(),
         id,
         kind,
         node: own_name.to_owned(),
@@ -271,6 +324,24 @@ impl SetAsideCopy {
         durability::sync_pmxcfs(root)
     }
 
+    fn rename_disks(&self, system: &System) -> Result<()> {
+        for RenamedFile { original, kept } in &self.files {
+            if !local_disk::exists(system, kept)? && local_disk::exists(system, original)? {
+                local_disk::rename(system, original, kept)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn rename_disks_back(&self, system: &System) -> Result<()> {
+        for RenamedFile { original, kept } in &self.files {
+            if local_disk::exists(system, kept)? {
+                local_disk::rename(system, kept, original)?;
+            }
+        }
+        Ok(())
+    }
+
     /// Whether any of the disks exists under the name that `name_of` picks.
     fn has_any_disk(&self, system: &System, name_of: fn(&RenamedFile) -> &String) -> Result<bool> {
         for file in &self.files {
@@ -294,7 +365,7 @@ impl SetAsideCopy {
 
         // An interrupted revert has given the disks their old names back, and still needs the
         // configuration.
-        let may_be_reverting = config::find_guest(&system.root, self.id).is_none()
+        let may_be_reverting = config::find_guest(&system.root, self.id)?.is_none()
             && self.has_any_disk(system, |file| &file.original)?;
         Ok(!may_be_reverting)
     }
@@ -360,7 +431,7 @@ impl SetAsideCopy {
             paths_in_use.extend(volumes.filter_map(|volume| local_disk::name_of(&volume).cloned()));
         }
         // Only an earlier revert that was interrupted leaves the guest without a configuration.
-        let was_interrupted = config::find_guest(root, self.id).is_none();
+        let was_interrupted = config::find_guest(root, self.id)?.is_none();
 
         for RenamedFile { original, kept } in &self.files {
             let has_original = local_disk::exists(system, original)?;
@@ -393,16 +464,12 @@ impl SetAsideCopy {
     /// [`lock`].
     pub(crate) fn reinstate(&self, system: &System) -> Result<()> {
         let root = &system.root;
-        if let Some((owner, _)) = config::find_guest(root, self.id) {
+        if let Some((owner, _)) = config::find_guest(root, self.id)? {
             bail!("guest {} belongs to {owner}", self.id);
         }
         self.ensure_usable(system)?;
 
-        for RenamedFile { original, kept } in &self.files {
-            if local_disk::exists(system, kept)? {
-                local_disk::rename(system, kept, original)?;
-            }
-        }
+        self.rename_disks_back(system)?;
 
         cias_platform::pmxcfs::write_shared(
             &root.path(&self.kind.config_file(&self.node, self.id)),

@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, Mutex};
 
+use cias_guests::{GuestMove, MoveMethod};
 use cias_host::outcome::ErrorClass;
 use cias_host::runner::Output;
 use cias_host::system::Sysroot;
@@ -11,7 +12,7 @@ use cias_platform::programs::{Fake, Pve9Fake};
 use cias_platform::testing::mark_as_pve9;
 use cias_site::NodeIdentity;
 
-use super::moves::{self, GuestMove, MoveMethod};
+use super::moves::MoveRecord;
 use super::restore_tests::{cluster, put};
 use super::set_aside::{self, SetAsideCopy};
 use super::{migration_target, returned};
@@ -47,7 +48,9 @@ fn target() -> ClusterPeer {
 }
 
 fn retire_leftover(root: &Sysroot) -> Option<SetAsideCopy> {
-    let leftover = returned::leftovers(root, "a", &["old".to_owned()]).pop()?;
+    let leftover = returned::leftovers(root, "a", &["old".to_owned()])
+        .unwrap()
+        .pop()?;
     returned::retire_old_copy(&Fake::default().on(root.clone()), "a", &leftover).unwrap()
 }
 
@@ -56,7 +59,12 @@ fn a_returning_node_renames_its_local_disks_once_the_move_has_ended() {
     let tree = cluster();
     let root = tree.root();
     set_up_returning_node(&root);
-    let guest_move = GuestMove::new(101, "a", "b", MoveMethod::Restore(String::new()));
+    let guest_move = MoveRecord::automatic(GuestMove::new(
+        101,
+        "a",
+        "b",
+        MoveMethod::Restore(String::new()),
+    ));
     guest_move.write(&root).unwrap();
     assert_eq!((retire_leftover(&root), root.exists(DISK)), (None, true));
 
@@ -144,7 +152,7 @@ fn a_node_that_returns_while_its_removal_restores_a_guest_keeps_it() {
     let root = tree.root();
     set_up_returning_node(&root);
     std::fs::remove_file(root.path(&config::vm_config_file("b", 101))).unwrap();
-    put(&root, &moves::adoption_marker(GuestKind::Vm, "a", 101), "");
+    put(&root, "/etc/pve/nodes/a/qemu-server/101.conf.adopting", "");
 
     assert_eq!((retire_leftover(&root), root.exists(DISK)), (None, true));
     assert_eq!(config::vm_owner(&root, 101).as_deref(), Some("a"));
@@ -205,7 +213,7 @@ fn going_back_overwrites_nothing_and_needs_all_disks() {
         [DISK, &config::vm_config_file("a", 101)].map(|file| root.read_text(file).unwrap()),
         ["newest", GUEST]
     );
-    assert_eq!(set_aside::all(&root), []);
+    assert_eq!(set_aside::all(&root).unwrap(), []);
 }
 
 #[test]
@@ -219,6 +227,7 @@ fn a_containers_directory_is_set_aside_and_forgotten_only_once_it_is_deleted() {
     let copy = set_aside::set_guest_aside(
         &Fake::default().on(tree.root()),
         "a",
+        "101-20260310T020001Z-a",
         &GuestConfig::read(&root, &file).unwrap(),
         &file,
         Vec::new(),
@@ -229,11 +238,11 @@ fn a_containers_directory_is_set_aside_and_forgotten_only_once_it_is_deleted() {
             && !root.exists("/var/lib/vz/private/110")
     );
     set_aside::forget_deleted(&Fake::default().on(tree.root()), "a").unwrap();
-    assert_eq!(set_aside::all(&root).len(), 1);
+    assert_eq!(set_aside::all(&root).unwrap().len(), 1);
 
     std::fs::remove_dir_all(root.path(&copy.files[0].kept)).unwrap();
     set_aside::forget_deleted(&Fake::default().on(tree.root()), "a").unwrap();
-    assert_eq!(set_aside::all(&root), []);
+    assert_eq!(set_aside::all(&root).unwrap(), []);
 }
 
 #[test]
@@ -336,7 +345,7 @@ fn on_pve9_logical_volumes_are_set_aside_with_their_snapshots_and_come_back() {
     let fake = fake_lvm(&volumes);
     let system = fake.on(root.clone());
 
-    let leftover = returned::leftovers(&root, "a", &[]).remove(0);
+    let leftover = returned::leftovers(&root, "a", &[]).unwrap().remove(0);
     let copy = returned::retire_old_copy(&system, "a", &leftover)
         .unwrap()
         .unwrap();

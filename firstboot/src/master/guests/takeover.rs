@@ -50,7 +50,7 @@ impl ReasonToLeave {
             Self::Container => {
                 format!("STAYS THERE: a container runs on if its node is only cut off; {advice}")
             }
-            Self::Device => "STAYS THERE: it uses a card or a disk of that machine".to_owned(),
+            Self::Device => "STAYS THERE: it uses a PCI device or a disk of that server".to_owned(),
             Self::Unfenceable => {
                 format!(
                     "STAYS THERE: that node cannot be kept from its storage, which is not MooseFS or NFS; {advice}"
@@ -77,6 +77,7 @@ impl ReasonToLeave {
 pub(crate) struct TakeoverCandidate<'a> {
     pub(crate) id: u32,
     pub(crate) config: &'a GuestConfig,
+    pub(crate) is_gateway: bool,
     /// The guest was on its way to that node, which may have started it.
     pub(crate) was_arriving: bool,
 }
@@ -111,8 +112,7 @@ pub(crate) fn decide(
         return TakeoverDecision::Take;
     }
 
-    let needs_restore =
-        config.disk_sharing != DiskSharing::Shared && site.gateway_vm() != Some(guest.id);
+    let needs_restore = config.disk_sharing != DiskSharing::Shared && !guest.is_gateway;
     let is_restore_due = lost.local_guests == LocalGuestState::ToRestore && restore_delay.is_some();
     let may_still_run = match announced {
         Some(FencingClass::Pinned) => true,
@@ -186,6 +186,7 @@ mod tests {
             &TakeoverCandidate {
                 id: 100,
                 config,
+                is_gateway: site.gateway.is_some(),
                 was_arriving: false,
             },
         )

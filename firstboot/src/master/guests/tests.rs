@@ -1,13 +1,14 @@
-//! Configurations and placement. `ci/soak` tests them with the real daemons.
+//! Configurations and inventories. `ci/soak` tests them with the real daemons.
 
+use cias_guests::{Guest, GuestState};
 use cias_host::testing::Tree;
 use cias_platform::guests::config::{DiskSharing, GuestConfig};
 use cias_platform::guests::volume::{VolumeLocation, VolumeRole};
 use cias_platform::guests::{GuestKind, config};
 
 use super::moves::GuestOwnership;
-use super::placement::ClusterCapacity;
-use super::{archive, placement};
+use super::restore_tests::put;
+use super::{archive, inventory};
 
 /// The nodes a, which has the guest 101 with this configuration, and b.
 fn cluster(guest: &str) -> Tree {
@@ -69,32 +70,26 @@ fn the_newest_finished_archive_is_taken_also_if_it_is_compressed() {
 }
 
 #[test]
-fn guests_spread_over_the_nodes_and_only_a_real_gateway_goes_to_a_full_master() {
-    for (gateway, last) in [
-        (Some(100), "master"),
-        (None, "no node has enough free memory"),
-    ] {
-        let free = [("master", 9000), ("b", 6000), ("c", 7000)]
-            .map(|(name, free)| (name.to_owned(), free));
-        let mut capacity = ClusterCapacity {
-            master: "master".to_owned(),
-            free_mib: free.into(),
-            gateway,
-        };
-        let guest = GuestConfig {
-            memory_mib: 4096,
-            ..GuestConfig::default()
-        };
-        let nodes = [101, 102, 103, 104, 100].map(|id| {
-            capacity
-                .schedule(id, &guest, || None)
-                .map_or_else(|why| why, |(node, _)| node)
-        });
-        assert_eq!(
-            nodes,
-            ["c", "b", "master", "no node has enough free memory", last]
-        );
-    }
+fn a_target_lacks_the_storages_and_the_bridges_that_only_other_nodes_have() {
+    let tree = cluster("x\n/sys/class/net/vmbr0/bridge/\n/sys/class/net/fwbr101i0/bridge/");
+    let root = tree.root();
+    put(
+        &root,
+        "/etc/pve/storage.cfg",
+        "dir: all\n\ndir: off\n\tdisable\n\ndir: pair\n\tnodes a,bb\n",
+    );
+    inventory::publish_bridges(&root, "b").unwrap();
+    put(&root, "/sys/class/net/dmz/bridge/stp_state", "0");
+    inventory::publish_bridges(&root, "a").unwrap();
+
+    let lacked_by = |name: &str| {
+        let guest = Guest::new(GuestConfig::default(), "x", GuestState::Down);
+        let node = &inventory::for_target(&root, guest, name).unwrap().nodes[name];
+        Vec::from_iter(&node.missing_storages | &node.missing_bridges)
+    };
+    assert_eq!(lacked_by("a"), ["off"]);
+    assert_eq!(lacked_by("b"), ["dmz", "off", "pair"]);
+    assert_eq!(lacked_by("of-an-earlier-release"), ["off", "pair"]);
 }
 
 #[test]
@@ -151,7 +146,7 @@ fn containers_that_start_at_boot_take_memory_of_their_node() {
          /etc/pve/nodes/a/openvz/111.conf = PHYSPAGES=\"0:1G\"",
     );
     assert_eq!(
-        ["a", "b"].map(|node| placement::container_memory(&tree.root(), node)),
+        ["a", "b"].map(|node| inventory::container_memory(&tree.root(), node)),
         [2048, 0]
     );
 }

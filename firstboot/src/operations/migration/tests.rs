@@ -168,15 +168,9 @@ fn a_linked_clone_is_known_by_its_header() {
 }
 
 #[test]
-fn a_storage_that_is_limited_to_some_nodes_limits_the_targets() {
+fn the_target_also_needs_the_storage_of_an_image_that_is_not_attached() {
     let migration = vm("", &[("/srv/fast/images/101/unused.raw", b"data")], false);
-    assert_eq!(
-        [
-            migration.storage_missing_on("b"),
-            migration.storage_missing_on("c")
-        ],
-        [None, Some("fast")]
-    );
+    assert_eq!(Vec::from_iter(migration.storages), ["a_mfs", "fast"]);
 }
 
 #[test]
@@ -235,8 +229,9 @@ fn inspect_on_pve9(kind: GuestKind, config: &str) -> MigrationCheck {
 }
 
 #[test]
-fn on_pve9_cloud_init_drives_and_unused_local_disks_migrate_live() {
+fn on_pve9_cloud_init_drives_and_local_disks_migrate_live() {
     for line in [
+        "scsi1: local-lvm:vm-101-disk-0",
         "ide2: local-lvm:vm-101-cloudinit,media=cdrom",
         "ide2: local:101/vm-101-cloudinit.qcow2,media=cdrom",
         "unused0: local:101/vm-101-disk-2.raw",
@@ -291,4 +286,10 @@ fn on_pve9_only_some_local_storages_can_send_snapshots() {
             "{line} in {section}: {obstacles:?}"
         );
     }
+}
+
+#[test]
+fn on_pve9_local_disks_with_snapshots_migrate_only_while_the_vm_is_off() {
+    let config = "scsi0: tank:vm-101-disk-0\n\n[before]\nscsi0: tank:vm-101-disk-0\n";
+    assert!(!inspect_on_pve9(GuestKind::Vm, config).is_live);
 }

@@ -1,183 +1,237 @@
-//! The guests of a node after a rebuild: they start where their disks are, or come back from an
-//! archive.
+//! The guests in a rebuild: they start where their disks are, or come back from an archive if a disk
+//! is certainly gone and the plan has said so.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use anyhow::{Context, Result};
-use cias_host::system::Sysroot;
-use cias_host::{files, mounts};
-use cias_platform::guests::config::GuestConfig;
-use cias_platform::guests::local::LocalGuest;
-use cias_platform::guests::{GuestKind, config, local};
+use anyhow::Result;
+use cias_guests::{Guest, GuestState, Intent, Inventory};
+use cias_host::system::System;
+use cias_platform::guests::config::{self, DiskSharing, GuestConfig};
+use cias_platform::guests::presence::{self, VolumeState};
+use cias_platform::guests::volume::{Storages, VolumeRole};
+use cias_platform::guests::{GuestKind, local};
 use cias_platform::storage;
 
-use crate::master::guests::archive::{self, RestoreTrigger};
-use crate::master::guests::move_steps;
-use crate::master::guests::restore::GuestRestore;
+use super::merge::{self, MergedFiles};
+use crate::cluster::peers::ClusterPeer;
+use crate::cluster::remote::OlderRelease;
 use crate::operations::local_node::LocalNode;
 use crate::operations::report::OperationReport;
+use crate::operations::request::{self, GuestFiles};
+use crate::operations::{moving, stranded};
 use crate::services::moosefs::mount_point::is_moosefs_mounted;
 
-/// Appended to the name of a guest's configuration, so that its ID is free for a restore.
-const SET_ASIDE_SUFFIX: &str = ".gone";
+/// The restores of a rebuild, which its plan names.
+#[derive(Default)]
+pub(super) struct PlannedRestores {
+    pub(super) ids: BTreeSet<u32>,
+    pub(super) text: OperationReport,
+}
+
+/// Asks each of the `members` which of its guests have lost a disk. Only the archives are chosen
+/// later, because their storages may need the cluster.
+pub(super) fn plan_restores(
+    local_node: &LocalNode,
+    members: &[ClusterPeer],
+    lost_nodes: &BTreeSet<String>,
+    merged: &MergedFiles,
+) -> Result<PlannedRestores> {
+    let mut restores = PlannedRestores::default();
+    let text = &mut restores.text;
+    for peer in members {
+        let name = &peer.name;
+        let plan = match local_node.request(peer, request::PlanRecovery(files_of(merged, name))) {
+            Err(error) if error.is::<OlderRelease>() => {
+                text.steps.push(format!(
+                    "{name} has an older version, and RESTORES any guest whose disk it misses"
+                ));
+                continue;
+            }
+            reply => reply?,
+        };
+        for planned in plan.moves {
+            text.steps.push(format!(
+                "guest {} is RESTORED on {name} from its newest archive, because it has lost {}",
+                planned.id,
+                planned.lost_disks.join(" and ")
+            ));
+            restores.ids.insert(planned.id);
+        }
+        for refusal in plan.refusals {
+            text.follow_ups
+                .push(format!("guest {} on {name}: {}", refusal.id, refusal.why()));
+        }
+    }
+
+    for name in lost_nodes {
+        let (_, guests) = parse(&files_of(merged, name));
+        for guest in guests
+            .iter()
+            .filter(|guest| guest.disk_sharing != DiskSharing::Shared)
+        {
+            text.steps.push(format!("guest {} is RESTORED on another node from its newest archive, because it has a disk on {name}", guest.id));
+        }
+    }
+    Ok(restores)
+}
+
+fn files_of(merged: &MergedFiles, node: &str) -> GuestFiles {
+    let mut files = GuestFiles {
+        storage_cfg: merged.files.get("storage.cfg").cloned().unwrap_or_default(),
+        configs: BTreeMap::new(),
+    };
+    for (path, text) in &merged.files {
+        if let Some(guest) = merge::parse_guest_path(path).filter(|guest| guest.node == node) {
+            files.configs.insert(guest.id, (guest.kind, text.clone()));
+        }
+    }
+    files
+}
+
+fn parse(files: &GuestFiles) -> (Storages, Vec<GuestConfig>) {
+    let storages = storage::parse_storage_cfg(&files.storage_cfg);
+    let guests = files
+        .configs
+        .iter()
+        .map(|(id, (kind, text))| GuestConfig::parse(*kind, *id, text, &storages))
+        .collect();
+    (storages, guests)
+}
+
+/// The restores that this node's guests would need with these `files`. Does not read `/etc/pve`.
+pub(super) fn plan_recovery(
+    local_node: &LocalNode,
+    files: &GuestFiles,
+    running: &BTreeSet<u32>,
+) -> cias_guests::Plan {
+    let (storages, configs) = parse(files);
+    let mut inventory = Inventory::default();
+    for config in configs
+        .into_iter()
+        .filter(|config| !running.contains(&config.id))
+    {
+        let mut guest = Guest::new(config, &local_node.identity.name, GuestState::Stopped);
+        look_for_disks(local_node.system, &storages, &mut guest);
+        guest.archive = Ok("its newest archive".to_owned());
+        inventory.guests.push(guest);
+    }
+    cias_guests::plan(&inventory, &Intent::Recover)
+}
+
+fn look_for_disks(system: &System, storages: &Storages, guest: &mut Guest) {
+    for disk in guest.config.volumes_with_role(VolumeRole::Disk) {
+        let state = presence::state_of(system, storages, disk);
+        guest.volume_states.insert(disk.name.clone(), state);
+    }
+}
+
+/// What has become of this node's guests.
+#[derive(Default)]
+pub(super) struct Recovery {
+    pub(super) done: OperationReport,
+    pub(super) failed_restores: Vec<String>,
+}
 
 /// Restores those of this node's guests whose disks are gone, and starts those that start at boot.
-pub(crate) fn restore_and_start_guests(local_node: &LocalNode) -> Result<OperationReport> {
-    let root = local_node.root;
+/// The plan of an earlier release names no `shown_restores`, and allows them all.
+pub(super) fn recover(
+    local_node: &LocalNode,
+    shown_restores: Option<&BTreeSet<u32>>,
+) -> Result<Recovery> {
     let me = &local_node.identity.name;
-    let mut done = OperationReport::default();
-    // An earlier run may have been interrupted during a restore.
-    put_back_configs(local_node)?;
-
     // Listing the storages mounts each NAS, which nothing has done after a boot without `/etc/pve`.
     let mount_all = storage::mount_all().timeout(Duration::from_mins(1));
     if let Err(error) = local_node.system.runner.output(&mount_all) {
         log::warn!("cannot activate the storages: {error:#}");
     }
+    moving::finish_interrupted(local_node, |planned| planned.to == *me)?;
 
+    let plan = cias_guests::plan(
+        &take_inventory(local_node, shown_restores)?,
+        &Intent::Recover,
+    );
+    let mut recovery = Recovery::default();
+    let done = &mut recovery.done;
+    done.follow_ups = leftovers_of_earlier_release(local_node)?;
+    for refusal in &plan.refusals {
+        done.follow_ups
+            .push(format!("guest {} on {me}: {}", refusal.id, refusal.why()));
+    }
+
+    for planned in &plan.moves {
+        let ended = moving::execute(local_node, planned)?;
+        let is_unrestored = planned.method.is_restore() && ended.notes.is_none();
+        match moving::report_line(local_node, &ended) {
+            Ok(line) => done.steps.push(line),
+            Err(error) if is_unrestored => recovery.failed_restores.push(format!("{error:#}")),
+            Err(error) => done.follow_ups.push(format!("{error:#}")),
+        }
+    }
+    Ok(recovery)
+}
+
+/// This node's guests that do not run, in the order in which they start.
+fn take_inventory(
+    local_node: &LocalNode,
+    shown_restores: Option<&BTreeSet<u32>>,
+) -> Result<Inventory> {
+    let root = local_node.root;
+    let me = &local_node.identity.name;
+    let storages = config::read_storages(root)?;
+    let mut running = BTreeSet::new();
     for kind in GuestKind::ALL {
-        let running = local::running_guests(local_node.system, kind)?;
-        for guest in local::local_guests(root)?
-            .iter()
-            .filter(|guest| guest.kind == kind && !running.contains(&guest.id))
-        {
-            match restore_and_start(local_node, guest) {
-                Ok(step) => done.steps.extend(step),
-                Err(error) => done
-                    .follow_ups
-                    .push(format!("guest {} on {me}: {error:#}", guest.id)),
+        running.extend(local::running_guests(local_node.system, kind)?);
+    }
+
+    let mut inventory = Inventory::default();
+    for own in local::local_guests(root)?
+        .iter()
+        .filter(|own| !running.contains(&own.id))
+    {
+        let config = GuestConfig::read(root, &own.kind.config_file(me, own.id))?;
+        let state = if own.starts_at_boot {
+            GuestState::Down
+        } else {
+            GuestState::Stopped
+        };
+        let mut guest = Guest::new(config, me, state);
+        guest.is_gateway = local_node.gateway_vm()? == Some(own.id);
+        look_for_disks(local_node.system, &storages, &mut guest);
+
+        if own.is_on_moosefs && !is_moosefs_mounted(root) {
+            guest.obstacles.push(
+                "it stays off, as MooseFS is not mounted: `cias doctor` shows why".to_owned(),
+            );
+        } else if shown_restores.is_some_and(|ids| !ids.contains(&own.id)) {
+            guest.archive = Err(
+                "the plan did not name its restore: restore it by hand, or repeat `cias rebuild`"
+                    .to_owned(),
+            );
+        } else if !guest.disks_in(VolumeState::Missing).is_empty() {
+            stranded::match_archive(local_node, &mut guest);
+        }
+        inventory.guests.push(guest);
+    }
+    Ok(inventory)
+}
+
+/// Earlier releases rename a configuration to `ID.conf.gone` for a restore, and never remove that.
+/// So it may as well be of a guest that was destroyed since.
+fn leftovers_of_earlier_release(local_node: &LocalNode) -> Result<Vec<String>> {
+    let root = local_node.root;
+    let mut lines = Vec::new();
+    for kind in GuestKind::ALL {
+        let directory = kind.config_dir(&local_node.identity.name);
+        for name in root.try_list_dir(&directory)? {
+            if let Some(id) = name
+                .strip_suffix(".conf.gone")
+                .and_then(|id| id.parse().ok())
+                && config::find_guest(root, id)?.is_none()
+            {
+                lines.push(format!("an earlier rebuild has left {directory}/{name}: delete it if guest {id} was destroyed, or rename it to {id}.conf"));
             }
         }
     }
-
-    put_back_configs(local_node)?;
-    Ok(done)
-}
-
-/// Returns a line for the report, unless the guest needed neither a restore nor a start.
-fn restore_and_start(local_node: &LocalNode, guest: &LocalGuest) -> Result<Option<String>> {
-    let root = local_node.root;
-    let me = &local_node.identity.name;
-    let &LocalGuest {
-        id,
-        kind,
-        starts_at_boot,
-        ..
-    } = guest;
-    anyhow::ensure!(
-        !guest.is_on_moosefs || is_moosefs_mounted(root),
-        "it stays off, as MooseFS is not mounted: `cias doctor` shows why"
-    );
-
-    let file = kind.config_file(me, id);
-    let config = GuestConfig::read(root, &file)?;
-    let mut step = starts_at_boot.then(|| format!("guest {id} runs on {me}"));
-    if let Some(disk) = config
-        .disk_paths
-        .iter()
-        .find(|disk| is_disk_lost(root, disk))
-    {
-        let restored = restore_lost_disks(local_node, &config)
-            .with_context(|| format!("its disk {disk} is gone"))?;
-        step = Some(restored);
-    }
-
-    if starts_at_boot {
-        move_steps::start(local_node.system, me, id)
-            .with_context(|| format!("starting guest {id}"))?;
-    }
-    Ok(step)
-}
-
-/// Restores a guest's lost disks, and returns a line for the report. Its other disks stay attached.
-fn restore_lost_disks(local_node: &LocalNode, guest: &GuestConfig) -> Result<String> {
-    let root = local_node.root;
-    let me = &local_node.identity.name;
-    let &GuestConfig { id, kind, .. } = guest;
-    let gateway = local_node.site.gateway_vm();
-    let planned = archive::newest(root, kind, id, gateway)
-        .context("no archive of it was found on MooseFS or a NAS")?;
-
-    // Decide before the restore, because a restored disk may get the name of the lost one.
-    let mut lost = guest.volumes.clone();
-    lost.retain(|volume| {
-        volume
-            .path
-            .as_ref()
-            .is_some_and(|path| is_disk_lost(root, path))
-    });
-
-    let previous = format!("{}{SET_ASIDE_SUFFIX}", kind.config_file(me, id));
-    files::rename(&root.path(&kind.config_file(me, id)), &root.path(&previous))?;
-    let restore = GuestRestore {
-        system: local_node.system,
-        node_name: me,
-        previous_config: &previous,
-        is_lost: &|volume| lost.contains(volume),
-        gateway,
-        trigger: RestoreTrigger::Requested,
-    };
-    let restored = restore.run(&planned)?;
-
-    let mut parts = vec![format!(
-        "guest {id} is on {me}, RESTORED from {}",
-        archive::path_with_age(root, &restored.path)
-    )];
-    parts.extend(restored.notes);
-    Ok(parts.join("; "))
-}
-
-/// Gives each guest that was not restored its configuration back.
-fn put_back_configs(local_node: &LocalNode) -> Result<()> {
-    let root = local_node.root;
-    let me = &local_node.identity.name;
-    for kind in GuestKind::ALL {
-        let names = root.list_dir(&kind.config_dir(me));
-        let aside = names.iter().filter_map(|name| {
-            name.strip_suffix(SET_ASIDE_SUFFIX)?
-                .strip_suffix(".conf")?
-                .parse()
-                .ok()
-        });
-        for id in aside.filter(|id| config::find_guest(root, *id).is_none()) {
-            let file = kind.config_file(me, id);
-            files::rename(
-                &root.path(&format!("{file}{SET_ASIDE_SUFFIX}")),
-                &root.path(&file),
-            )?;
-        }
-    }
-    Ok(())
-}
-
-/// A disk is lost if its storage is there and its file is not.
-fn is_disk_lost(root: &Sysroot, disk: &str) -> bool {
-    let holds_disk = |mount: &mounts::Mount| {
-        mount.point.starts_with("/mnt/") && disk.starts_with(&format!("{}/", mount.point))
-    };
-    let is_storage_there = !disk.starts_with("/mnt/") || mounts::all(root).iter().any(holds_disk);
-    is_storage_there && root.path(disk).try_exists().is_ok_and(|exists| !exists)
-}
-
-#[cfg(test)]
-mod tests {
-    use cias_host::testing::Tree;
-
-    use super::*;
-
-    #[test]
-    fn a_disk_is_only_gone_from_a_storage_that_is_there() {
-        let tree = Tree::from_text(
-            "/proc/mounts = /dev/a / ext3 rw\n nas:/a /mnt/pve/nas nfs rw\n/var/lib/vz/images/101/here.raw size 0",
-        );
-        for (disk, wanted) in [
-            ("/var/lib/vz/images/101/here.raw", false),
-            ("/var/lib/vz/images/101/other.raw", true),
-            ("/mnt/pve/nas/images/101/disk.raw", true),
-            ("/mnt/pve/nas2/images/101/disk.raw", false),
-            ("/mnt/mfs/a/images/101/disk.raw", false),
-        ] {
-            assert_eq!(is_disk_lost(&tree.root(), disk), wanted, "{disk}");
-        }
-    }
+    Ok(lines)
 }

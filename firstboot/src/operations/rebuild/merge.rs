@@ -8,12 +8,16 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use cias_platform::cluster::snapshot::SnapshotFile;
 use cias_platform::cluster::{ClusterStack, ha_fencing};
+use cias_platform::guests::{GuestKind, config, lvm};
 use cias_platform::pmxcfs;
 
+use crate::master::guests::moves;
 use crate::operations::request::NodeHoldings;
 
 /// These belong to the old cluster alone, as its configuration does, and are not carried over.
-const OLD_CLUSTER_PATHS: [&str; 2] = ["priv/lock/", "priv/cias/moves/"];
+const OLD_CLUSTER_PATHS: [&str; 2] = ["priv/lock/", MOVES_PATH];
+
+const MOVES_PATH: &str = "priv/cias/moves/";
 
 impl NodeHoldings {
     /// Whether this copy is frozen, and shared its history with one of `nodes` until then.
@@ -39,22 +43,17 @@ pub(crate) struct MergedFiles {
 /// The parts of `nodes/NODE/DIRECTORY/ID.conf`.
 pub(crate) struct GuestPath<'a> {
     pub(crate) node: &'a str,
-    directory: &'a str,
+    pub(crate) kind: GuestKind,
     pub(crate) id: u32,
 }
 
 pub(crate) fn parse_guest_path(path: &str) -> Option<GuestPath<'_>> {
     match path.split('/').collect::<Vec<_>>()[..] {
-        [
-            "nodes",
-            node,
-            directory @ ("qemu-server" | "openvz" | "lxc"),
-            name,
-        ] => {
+        ["nodes", node, directory, name] => {
             let id = name.strip_suffix(".conf")?.parse().ok()?;
             Some(GuestPath {
                 node,
-                directory,
+                kind: GuestKind::from_dir_name(directory)?,
                 id,
             })
         }
@@ -116,13 +115,58 @@ pub(crate) fn merge(
         }
     }
 
-    for (label, versions) in versions {
-        merged.take_newest(stack, &label, &versions, all)?;
+    for (label, versions) in &versions {
+        merged.take_newest(stack, label, versions, all)?;
+    }
+    for version in versions.values().flatten() {
+        if version.path.starts_with(MOVES_PATH) {
+            merged.cancel_move(&version.file.text);
+        }
     }
     Ok(merged)
 }
 
 impl MergedFiles {
+    /// Deals with a `record` of the old cluster's journal. A guest that was being restored goes back
+    /// to its old node, because it would otherwise belong to none.
+    fn cancel_move(&mut self, record: &str) {
+        let Ok(record) = moves::parse(record) else {
+            return;
+        };
+        let planned = &record.planned;
+        let path_on = |node: &str| {
+            format!(
+                "nodes/{node}/{}/{}.conf",
+                planned.kind.dir_name(),
+                planned.id
+            )
+        };
+        let is_the_guest =
+            |path: &str| parse_guest_path(path).is_some_and(|guest| guest.id == planned.id);
+        let has_arrived = self
+            .files
+            .iter()
+            .any(|(path, text)| is_the_guest(path) && !config::is_placeholder(planned.kind, text));
+        let warning = format!(
+            "guest {} was being moved: see that it runs, and `cias revert` if it is missing",
+            planned.id
+        );
+        if record.outcome.is_none() && !self.warnings.contains(&warning) {
+            self.warnings.push(warning);
+        }
+        if !planned.method.is_restore() || record.outcome.is_some() || has_arrived {
+            return;
+        }
+
+        if let Some(text) = self
+            .files
+            .remove(&format!("{}.dead", path_on(&planned.from)))
+        {
+            self.files.retain(|path, _| !is_the_guest(path));
+            self.files.insert(path_on(&planned.from), text);
+        }
+    }
+
     /// Warns of an administrator's settings in a file that is not carried over.
     fn warn_of_lost_settings(&mut self, stack: &dyn ClusterStack, path: &str, text: &str) {
         if pmxcfs::path(path) == stack.shared_conf()
@@ -169,13 +213,9 @@ impl MergedFiles {
         }
 
         let new_path = match parse_guest_path(path) {
-            Some(GuestPath {
-                node,
-                directory,
-                id,
-            }) => {
+            Some(GuestPath { node, kind, id }) => {
                 let new_owner = choose_owner(all, id, node, &file.text)?;
-                format!("nodes/{new_owner}/{directory}/{id}.conf")
+                format!("nodes/{new_owner}/{}/{id}.conf", kind.dir_name())
             }
             None => path.to_owned(),
         };
@@ -206,8 +246,15 @@ fn choose_owner<'a>(
             .map(|(name, _)| name.as_str())
             .collect::<Vec<_>>()
     };
-    let is_local =
-        |line: &str| line.contains(&format!(" local:{id}/")) && !line.starts_with("unused");
+    let prefixes = [
+        format!(" local:{id}/"),
+        format!(" {}:", lvm::DEFAULT_STORAGE),
+    ];
+    let is_local = |line: &str| {
+        prefixes.iter().any(|prefix| line.contains(prefix))
+            && !line.starts_with("unused")
+            && !line.contains("media=cdrom")
+    };
     // If the last owner is lost, the guest's disks on another node are only leftovers.
     let follows_disks = all.contains_key(last_owner)
         && (config.lines().any(is_local) || config.contains("/var/lib/vz/private"));
@@ -382,6 +429,56 @@ mod tests {
             ),
         ] {
             assert_eq!(merged_guests(a, b), wanted, "{case}");
+        }
+    }
+
+    #[test]
+    fn a_guest_on_local_lvm_follows_its_disks() {
+        let all = [
+            ("a".to_owned(), holdings("")),
+            ("b".to_owned(), holdings("disk")),
+        ]
+        .into();
+        assert_eq!(
+            choose_owner(&all, 101, "a", "scsi0: local-lvm:vm-101-disk-0"),
+            Ok("b")
+        );
+        assert_eq!(
+            ["pve/vm-101-disk-0", "pve/set-aside-1-vm-101-disk-0"]
+                .map(lvm::guest_on_default_storage),
+            [Some(101), None]
+        );
+    }
+
+    #[test]
+    fn only_a_guest_whose_restore_was_open_gets_its_configuration_back() {
+        for (outcome, wanted) in [("null", "101.conf"), ("\"done\"", "101.conf.dead")] {
+            let record = format!(
+                r#"{{"id":101,"from":"c","to":"a","way":{{"restore":"x"}},"outcome":{outcome}}}"#
+            );
+            let mut node = holdings("writable at=1");
+            for (path, text) in [
+                ("priv/cias/moves/101", record),
+                ("nodes/c/qemu-server/101.conf.dead", "name: web".to_owned()),
+            ] {
+                node.files
+                    .0
+                    .insert(path.to_owned(), SnapshotFile { modified: 1, text });
+            }
+
+            let merged = merge(
+                of_platform(Platform::Pve3),
+                &[("a".to_owned(), node)].into(),
+            )
+            .unwrap();
+
+            assert_eq!(
+                Vec::from_iter(merged.files.keys()),
+                [
+                    &format!("nodes/c/qemu-server/{wanted}"),
+                    "priv/cias/ledger/0"
+                ]
+            );
         }
     }
 

@@ -8,18 +8,19 @@ pub(super) mod participant;
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, Result};
-use cias_host::{files, parallel};
+use cias_host::{files, outcome, parallel};
 use cias_platform::cluster::{self, durability, ha_fencing, pvecm, votes};
 use cias_platform::pmxcfs;
 use serde::{Deserialize, Serialize};
 
 use self::merge::MergedFiles;
-use super::disarm;
 use super::local_node::{Confirmation, LocalNode, SETTLE_TIMEOUT, confirm, refused};
 use super::report::OperationReport;
 use super::request::{self, NodeHoldings};
+use super::{disarm, remove, stranded};
 use crate::cluster::database;
 use crate::cluster::peers::{self, ClusterPeer};
+use crate::cluster::remote::OlderRelease;
 use crate::master::elector::view::ElectorView;
 use crate::notify::event;
 
@@ -40,6 +41,8 @@ struct RebuildJournal {
     creation_warnings: Option<Vec<String>>,
     /// The nodes that have joined the new cluster.
     joined: BTreeSet<String>,
+    /// The guests whose restore the plan has named. Earlier releases name none, and allow all.
+    restores: Option<BTreeSet<u32>>,
 }
 
 impl RebuildJournal {
@@ -83,10 +86,8 @@ impl RebuildJournal {
             .filter_map(|path| merge::parse_guest_path(path));
         plan.steps
             .extend(guests.map(|guest| format!("guest {} belongs to {}", guest.id, guest.node)));
-        plan.steps.push(
-            "guests that start at boot are started; one whose disk is gone is RESTORED first"
-                .to_owned(),
-        );
+        plan.steps
+            .push("guests that start at boot are started".to_owned());
         for name in &self.lost_nodes {
             plan.steps.push(format!(
                 "{name} MUST BE OFF: it is removed, and its guests go to the others"
@@ -107,7 +108,7 @@ pub fn run(
     let me = &local_node.identity.name;
     let _lock = local_node.lock_operations()?;
     let mut journal = root
-        .read_json(REBUILD_JOURNAL)
+        .try_read_json(REBUILD_JOURNAL)?
         .unwrap_or_else(|| RebuildJournal {
             members: peers::all(root),
             ..RebuildJournal::default()
@@ -146,7 +147,19 @@ pub fn run(
         merged = Some(merge::merge(cluster::of(root), &holdings).map_err(refused)?);
     }
 
+    let restores = if let Some(merged) = &merged {
+        let planned =
+            guests::plan_restores(local_node, &journal.members, &journal.lost_nodes, merged)?;
+        journal.restores = Some(planned.ids);
+        planned.text
+    } else {
+        let ids = journal.restores.iter().flatten();
+        OperationReport::from_steps(
+            ids.map(|id| format!("guest {id} is RESTORED if its disk is still gone")),
+        )
+    };
     let mut plan = journal.plan(me, merged);
+    plan.append(restores);
     if ha_fencing::is_installed(root) {
         let step = "the HA manager is disarmed on all nodes until the last one has joined";
         plan.steps.insert(0, step.to_owned());
@@ -227,17 +240,42 @@ fn execute(local_node: &LocalNode, journal: &mut RebuildJournal) -> Result<Opera
 
     log::info!("each node sees to its services and guests");
     let replies = parallel::parallel_map(&journal.members, MAX_PARALLEL_REQUESTS, |peer| {
+        if let Some(restores) = &journal.restores {
+            match local_node.request(peer, request::ResumeAsShown(restores.clone())) {
+                Err(error) if error.is::<OlderRelease>() => {}
+                reply => return reply,
+            }
+        }
         local_node.request(peer, request::ResumeAfterRebuild)
     });
-    for reply in replies {
-        done.append(reply?);
-    }
-    for name in &journal.lost_nodes {
-        done.append(
-            local_node.request(&local_node.master()?, request::RemoveDeadNode(name.clone()))?,
-        );
-    }
+    // A restore that has failed on one node must not keep the guests of the lost nodes down.
+    let removals = journal
+        .lost_nodes
+        .iter()
+        .map(|name| remove_lost_node(local_node, name));
+    let results: Vec<_> = replies.into_iter().chain(removals).collect();
+    outcome::join_errors(
+        results
+            .into_iter()
+            .map(|result| result.map(|report| done.append(report))),
+    )?;
     Ok(done)
+}
+
+/// The rebuild's plan has given no guest up, so the node stays if one of them cannot be restored.
+fn remove_lost_node(local_node: &LocalNode, name: &str) -> Result<OperationReport> {
+    let (mut guests, text) = stranded::plan(local_node, name)?;
+    guests.refusals.clear();
+    let removed = remove::ask_master(local_node, name, guests);
+    if text.follow_ups.is_empty() {
+        return removed;
+    }
+    removed.with_context(|| {
+        format!(
+            "{}; `cias remove {name}` accepts that",
+            text.follow_ups.join("; ")
+        )
+    })
 }
 
 fn comma_separated_names(peers: &[ClusterPeer]) -> String {

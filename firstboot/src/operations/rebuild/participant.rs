@@ -3,14 +3,15 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
+use cias_guests::Plan;
 use cias_host::files;
-use cias_host::system::Sysroot;
+use cias_host::system::{Sysroot, System};
 use cias_platform::cluster::liveness::NotLive;
 use cias_platform::cluster::members::{Members, is_cluster_configured};
 use cias_platform::cluster::snapshot::PmxcfsSnapshot;
 use cias_platform::cluster::{self, durability, ha_fencing, liveness, pvecm, stack};
-use cias_platform::guests::{GuestKind, local};
+use cias_platform::guests::{GuestKind, host, local, lvm};
 use cias_platform::pmxcfs;
 
 use crate::cluster::database;
@@ -21,7 +22,7 @@ use crate::master::bring_up;
 use crate::master::guests::processes;
 use crate::operations::local_node::{LocalNode, SETTLE_TIMEOUT};
 use crate::operations::report::OperationReport;
-use crate::operations::request::NodeHoldings;
+use crate::operations::request::{GuestFiles, NodeHoldings};
 use crate::services::moosefs::mount_point::is_moosefs_mounted;
 use crate::state::pause::REBUILDING_MARKER;
 
@@ -67,14 +68,21 @@ pub(crate) fn holdings(local_node: &LocalNode) -> NodeHoldings {
         None
     };
 
+    let files = live
+        .or_else(|| PmxcfsSnapshot::load_saved(root))
+        .unwrap_or_default();
+    // If this node's disks went unseen, its guests would follow leftovers on another.
+    let local_guests = guests_with_local_disks(local_node.system, &files).unwrap_or_else(|error| {
+        obstacle.get_or_insert(format!("{error:#}"));
+        BTreeSet::new()
+    });
+
     NodeHoldings {
         is_writable: proof.is_ok(),
         frozen_with,
-        files: live
-            .or_else(|| PmxcfsSnapshot::load_saved(root))
-            .unwrap_or_default(),
+        files,
         running_guests: running,
-        local_guests: guests_with_local_files(root),
+        local_guests,
         members: peers::all(root).into_iter().map(|peer| peer.name).collect(),
         rebuilder,
         obstacle,
@@ -101,10 +109,11 @@ fn live_snapshot(local_node: &LocalNode) -> Option<PmxcfsSnapshot> {
     snapshot.filter(PmxcfsSnapshot::has_ledger)
 }
 
-fn guests_with_local_files(root: &Sysroot) -> BTreeSet<u32> {
+fn guests_with_local_disks(system: &System, files: &PmxcfsSnapshot) -> Result<BTreeSet<u32>> {
+    let root = &system.root;
     let mut guests = BTreeSet::new();
     for directory in ["/var/lib/vz/images", "/var/lib/vz/private"] {
-        for name in root.list_dir(directory) {
+        for name in root.try_list_dir(directory)? {
             if let Ok(id) = name.parse::<u32>()
                 && !root.list_dir(&format!("{directory}/{name}")).is_empty()
             {
@@ -112,7 +121,23 @@ fn guests_with_local_files(root: &Sysroot) -> BTreeSet<u32> {
             }
         }
     }
-    guests
+
+    let prefix = format!(" {}:", lvm::DEFAULT_STORAGE);
+    let is_lvm_used = files.0.values().any(|file| file.text.contains(&prefix));
+    if is_lvm_used && host::of(root).manages_logical_volumes() {
+        let volumes = lvm::list(system)?;
+        guests.extend(
+            volumes
+                .iter()
+                .filter_map(|volume| lvm::guest_on_default_storage(volume)),
+        );
+    }
+    Ok(guests)
+}
+
+/// The restores that this node's guests would need in a cluster with these `files`.
+pub(crate) fn plan_recovery(local_node: &LocalNode, files: &GuestFiles) -> Plan {
+    super::guests::plan_recovery(local_node, files, &running_guests(local_node.root))
 }
 
 /// The guests that run here, found without `/etc/pve`. The kernel lists its containers, and the
@@ -192,7 +217,10 @@ pub(crate) fn join(local_node: &LocalNode, founder: &ClusterPeer) -> Result<()> 
 }
 
 /// Starts this node's services and guests again after the rebuild.
-pub(crate) fn resume(local_node: &LocalNode) -> Result<OperationReport> {
+pub(crate) fn resume(
+    local_node: &LocalNode,
+    shown_restores: Option<&BTreeSet<u32>>,
+) -> Result<OperationReport> {
     files::remove(&local_node.root.path(REBUILDING_MARKER))?;
     files::remove(&local_node.root.path(SAVED_HOLDINGS))?;
     local_node.wait_for("a quorum", SETTLE_TIMEOUT, || {
@@ -208,12 +236,18 @@ pub(crate) fn resume(local_node: &LocalNode) -> Result<OperationReport> {
         bring_up::provision(local_node.system);
     }
 
-    let mut done = super::guests::restore_and_start_guests(local_node)?;
+    let recovery = super::guests::recover(local_node, shown_restores)?;
+    let mut done = recovery.done;
     stack::start_failed_services(local_node.system)?;
     if let Err(error) = local_node.converge() {
         done.follow_ups
             .push(format!("{}: {error:#}", local_node.identity.name));
     }
+    ensure!(
+        recovery.failed_restores.is_empty(),
+        "{}: remove the cause, or destroy that guest",
+        recovery.failed_restores.join("; ")
+    );
     Ok(done)
 }
 

@@ -179,9 +179,9 @@ fn handle_expired_outage(
 /// once all its local guests have been restored.
 fn restore_or_remove(pass: &WatchPass, name: &str, outage: &mut Outage) -> Result<OperationReport> {
     let local_node = pass.local_node;
-    let is_moving = moves::open(local_node.root)
+    let is_moving = moves::open(local_node.root)?
         .iter()
-        .any(|open| open.from == name);
+        .any(|open| open.planned.from == name && !open.planned.method.is_migration());
     let local_guests = guests_with_local_disks(local_node.root, name)?;
 
     let step = next_step(is_moving, &local_guests, outage.has_restored);

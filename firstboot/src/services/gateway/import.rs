@@ -60,17 +60,29 @@ impl Step for ImportGateway {
     fn check(&self, system: &System) -> Result<StepFinding> {
         let root = &system.root;
         let exists = vm_exists(root)?;
-        let was_imported = SetupRecord::read(root)?.is_imported;
+        let record = SetupRecord::read(root)?;
+        let was_imported = record.is_imported;
 
         if exists {
             if vm::is_on_this_node(root) && !self.0.is_ours(root)? {
                 return Ok(warning(format!(
                     "the guest {GATEWAY_VM_ID} is left alone, as it is not what gateway.kind \
                      says: an appliance lies on the storage local, and is as `cias-builder \
-                     gateway-image` makes it"
+                     gateway-image` makes it; a Zentyal has a MAC address of the one that was imported, \
+                     unless you delete {}/record.json",
+                    vm::GATEWAY_STATE_DIR
                 )));
             }
-            if was_imported {
+            if !vm::is_on_this_node(root) {
+                if vm::recorded_vm(root, &self.0.site)?.is_some() {
+                    return Ok(StepFinding::done());
+                }
+                return Ok(warning(format!(
+                    "the guest {GATEWAY_VM_ID} is left alone: if it is the gateway, migrate it to the \
+                     Master, and run `cias run` there"
+                )));
+            }
+            if was_imported && vm::present_macs(root)?.unwrap_or_default() == record.macs {
                 return Ok(StepFinding::done());
             }
             return Ok(StepFinding::todo(format!(
@@ -105,6 +117,12 @@ impl Step for ImportGateway {
             self.restore(system)?;
         }
 
+        let macs = vm::present_macs(root)?.unwrap_or_default();
+        if SetupRecord::read(root)?.is_imported {
+            SetupRecord::update(root, |record| record.macs = macs)?;
+            return Ok(Vec::new());
+        }
+
         // A custom archive may lack this option, and the site would have no gateway after a power
         // cut.
         if vm::is_on_this_node(root) && !vm::starts_at_boot(root)? {
@@ -116,6 +134,7 @@ impl Step for ImportGateway {
         SetupRecord::update(root, |record| {
             *record = SetupRecord {
                 is_imported: true,
+                macs,
                 ..SetupRecord::default()
             };
         })?;

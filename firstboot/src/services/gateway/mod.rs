@@ -25,6 +25,7 @@ use cias_site::Site;
 use cias_site::gateway::GatewayKind;
 use setup::{SetupStep, SetupTask};
 use vm::GatewayVm;
+pub(crate) use vm::{recorded_vm, require_free_id};
 
 use crate::state::step::{Step, StepFinding};
 

@@ -168,6 +168,31 @@ fn a_new_password_or_a_new_image_is_set_up_and_backed_up() {
 }
 
 #[test]
+fn a_released_record_gets_the_gateways_mac_address_and_a_later_vm_100_is_left_alone() {
+    let site = site("zentyal3", "a", "");
+    let tree = master_node();
+    let root = tree.root();
+    let fake = Fake::default();
+    run_steps(&site, &tree, &programs(&tree, false)).unwrap();
+    let config = root.read_text(CONFIG).unwrap();
+
+    for (mac, wanted) in [
+        ("02:00:00:00:00:01", Some(100)),
+        ("02:00:00:00:00:02", None),
+    ] {
+        put(&root.path(CONFIG), format!("{config}net0: virtio={mac}\n"));
+        let warnings = run_steps(&site, &tree, &fake).unwrap();
+        assert_eq!(super::recorded_vm(&root, &site).unwrap(), wanted);
+        assert_eq!(
+            warnings.concat().contains("is left alone"),
+            wanted.is_none()
+        );
+        assert_eq!(super::require_free_id(&root).is_ok(), wanted.is_some());
+    }
+    assert_eq!(fake.lines(), [""; 0]);
+}
+
+#[test]
 fn unclear_situations_are_left_alone_with_a_warning() {
     type Change = fn(&Tree);
     let cases: [(Change, &str); 3] = [

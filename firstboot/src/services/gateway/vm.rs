@@ -1,14 +1,16 @@
 //! The gateway VM as a guest of Proxmox VE, and the record of how far it has been set up.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use cias_gateway::vm::GATEWAY_VM_ID;
 use cias_host::files;
+use cias_host::outcome::ErrorClass;
 use cias_host::system::{Sysroot, System};
 use cias_platform::cluster::durability;
+use cias_platform::guests::config::{self, GuestConfig};
 use cias_platform::guests::settings::GuestSettings;
 use cias_platform::guests::{GuestKind, commands, local};
 use cias_platform::pmxcfs;
@@ -36,6 +38,9 @@ pub(crate) struct SetupRecord {
     pub(crate) is_importing: bool,
     /// The VM has existed. If it is missing now, it is being migrated or somebody has removed it.
     pub(crate) is_imported: bool,
+    /// The VM's MAC addresses, which tell it from a later guest with its id. Earlier releases do not
+    /// record them.
+    pub(crate) macs: BTreeSet<String>,
     /// The finished setup tasks, each with a hash of its inputs.
     pub(crate) done: BTreeMap<String, String>,
 }
@@ -45,10 +50,12 @@ impl SetupRecord {
     /// twice.
     pub(crate) fn read(root: &Sysroot) -> Result<Self> {
         let file = format!("{GATEWAY_STATE_DIR}/record.json");
-        if !root.exists(&file) {
-            return Ok(Self::default());
-        }
-        serde_json::from_str(&root.read_text(&file)?).with_context(|| format!("reading {file}"))
+        Ok(root.try_read_json(&file)?.unwrap_or_default())
+    }
+
+    /// Whether a VM with these MAC addresses may be the recorded one.
+    fn allows(&self, macs: &BTreeSet<String>) -> bool {
+        self.macs.is_empty() || !self.macs.is_disjoint(macs)
     }
 
     /// Changes the record and syncs it to disk.
@@ -60,6 +67,38 @@ impl SetupRecord {
             serde_json::to_vec(&record)?,
         )?;
         durability::sync_pmxcfs(root)
+    }
+}
+
+/// The MAC addresses of the guest that has the gateway's id; `None` without one, as during a restore.
+pub(super) fn present_macs(root: &Sysroot) -> Result<Option<BTreeSet<String>>> {
+    let Some(config::ConfigFile { kind, text, .. }) = config::read_anywhere(root, GATEWAY_VM_ID)?
+    else {
+        return Ok(None);
+    };
+    let guest = GuestConfig::parse(kind, GATEWAY_VM_ID, &text, &BTreeMap::new());
+    Ok((!config::is_placeholder(kind, &text)).then_some(guest.macs))
+}
+
+/// The id of the gateway VM, if the cluster has one. A guest that merely has that id is an ordinary
+/// one.
+pub(crate) fn recorded_vm(root: &Sysroot, site: &Site) -> Result<Option<u32>> {
+    Ok((site.gateway.is_some() && is_recorded(root)?).then_some(GATEWAY_VM_ID))
+}
+
+fn is_recorded(root: &Sysroot) -> Result<bool> {
+    let record = SetupRecord::read(root)?;
+    Ok(record.is_imported && present_macs(root)?.is_none_or(|macs| record.allows(&macs)))
+}
+
+/// Refuses to give a site a gateway while an ordinary guest has its id.
+pub(crate) fn require_free_id(root: &Sysroot) -> Result<()> {
+    match config::find_guest(root, GATEWAY_VM_ID)? {
+        Some((node, _)) if !is_recorded(root)? => Err(ErrorClass::Refused.error(format!(
+            "refused: [gateway] needs the id {GATEWAY_VM_ID}, which a guest of {node} has: restore a backup \
+             of that guest under another id, and destroy {GATEWAY_VM_ID}"
+        ))),
+        _ => Ok(()),
     }
 }
 
@@ -94,7 +133,12 @@ impl GatewayVm {
             return Ok(false);
         }
         let is_appliance = disk_and_seed(root)?.is_some();
-        Ok(is_appliance == (self.gateway.kind == GatewayKind::Appliance))
+        if self.gateway.kind == GatewayKind::Appliance {
+            return Ok(is_appliance);
+        }
+        // Nothing on its disk tells a Zentyal from any other VM.
+        let macs = present_macs(root)?.unwrap_or_default();
+        Ok(!is_appliance && SetupRecord::read(root)?.allows(&macs))
     }
 }
 

@@ -4,7 +4,7 @@
 //! line, but only for its own guests, so a job still covers a guest that has migrated
 //! (docs/facts.md 19).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use cias_gateway::vm::GATEWAY_VM_ID;
 use cias_host::files;

@@ -190,9 +190,9 @@ fn remove_lists_what_happens_to_each_guest_and_asks_for_the_nodes_name() {
     let before = pve_snapshot(&node);
     let plan = [
         "c is unreachable. MAKE SURE THAT IT IS OFF",
-        "guest 101 goes to another node, with its own disks",
-        "guest 102 is RESTORED on another node from /mnt/mfs/a/dump/vzdump-qemu-102-",
-        "left to you: guest 103 has its disks on c, and is not restored: no archive of it was found on MooseFS or a NAS",
+        "guest 101 goes to b with its own disks, and stays off",
+        "guest 102 is RESTORED on b from /mnt/mfs/a/dump/vzdump-qemu-102-",
+        "left to you: guest 103 is not restored: a disk of it is on c, and no archive of it was found on MooseFS or a NAS",
     ];
 
     for name in ["c", "C.example.com", "10.254.1.2"] {
@@ -287,4 +287,76 @@ fn dead_says_that_etc_pve_is_missing() {
     let node = master(&[Alive, Died], "");
     std::fs::remove_dir_all(node.path("etc/pve")).unwrap();
     assert_prints(&node, "dead c", 6, &["/etc/pve", "not mounted"]);
+}
+
+#[test]
+fn the_dry_runs_of_dead_and_maintenance_name_each_target_and_change_nothing() {
+    let node = master(&[Alive, Alive, Died], "");
+    node.put("etc/pve/nodes/b/cias-bridges.json", r#"["vmbr0"]"#);
+    node.put("etc/pve/nodes/c/cias-bridges.json", r#"["vmbr0","vmbr1"]"#);
+    for file in ["a/qemu-server/101", "d/qemu-server/102"] {
+        node.put(
+            &format!("etc/pve/nodes/{file}.conf"),
+            format!("{VM_ON_SHARED_STORAGE}onboot: 1\nnet0: bridge=vmbr1\n"),
+        );
+    }
+    node.stub("qm", Some("echo '101 name running 512 1.00 7'"));
+    let before = pve_snapshot(&node);
+
+    assert_prints(
+        &node,
+        "maintenance on --dry-run",
+        0,
+        &["guest 101 goes to c while it runs"],
+    );
+    assert_prints(
+        &node,
+        "maintenance on d --dry-run",
+        0,
+        &["d is in maintenance"],
+    );
+    assert_prints(
+        &node,
+        "dead d --dry-run",
+        0,
+        &["guest 102 goes to c with its own disks, and starts"],
+    );
+    assert_eq!(pve_snapshot(&node), before);
+}
+
+#[test]
+fn remove_does_not_take_archives_that_it_cannot_list_for_none() {
+    let node = master(&[Alive, Died], "");
+    node.put(
+        "etc/pve/nodes/c/qemu-server/102.conf",
+        "virtio0: local:102/disk.raw\n",
+    );
+    assert_prints(
+        &node,
+        "remove c --yes",
+        6,
+        &["the archives in /mnt/mfs/a cannot be listed"],
+    );
+}
+
+#[test]
+fn a_node_does_not_leave_with_disks_that_were_set_aside() {
+    let node = master(&[Alive], "");
+    let name = "102-20260310T020001Z-a";
+    let files = [serde_json::json!({"original": "/srv/disk.raw", "kept": "/srv/kept"})];
+    let copy = serde_json::json!({
+        "name": name, "id": 102, "kind": "machine", "node": "a", "config": "", "files": files,
+        "is_complete": true,
+    });
+    node.put(
+        &format!("etc/pve/priv/cias/set-aside/{name}"),
+        copy.to_string(),
+    );
+    node.put("srv/kept", "newest");
+    assert_prints(
+        &node,
+        "leave --yes",
+        5,
+        &["a keeps a copy of guest 102 in /srv/kept"],
+    );
 }

@@ -10,6 +10,9 @@ use crate::rack::{NODE_NAMES, Rack, Traffic, reach_metadata_server};
 /// Gives the site a gateway, so that VM 100 goes with the Master's role.
 const ADD_GATEWAY: &str = "sed -i 's/^\\[gateway\\]$/&\\nkind = \"appliance\"\\nproxmox_address = \"192.168.56.102\"/' /etc/cias/site.toml";
 
+/// Makes VM 100 that gateway, with the record of release 0.2.0.
+const RECORD_GATEWAY: &str = r#"cd /etc/pve/priv/cias && mkdir -p gateway-machine && echo '{"is_importing":false,"is_imported":true,"done":{}}' >gateway-machine/record.json"#;
+
 pub(crate) fn leave(rack: &mut Rack) -> Result<()> {
     let first = &rack.servers[0];
     first.run(rack.shell().start_shared_container)?;
@@ -24,6 +27,7 @@ pub(crate) fn leave(rack: &mut Rack) -> Result<()> {
         start_guest(rack, 0, id, storage)?;
     }
     rack.wait_until_guest_protected(101)?;
+    first.run(RECORD_GATEWAY)?;
     rack.edit_site(ADD_GATEWAY)?;
 
     // These files have one copy each, so every node holds the only copy of some of them.
@@ -48,7 +52,10 @@ pub(crate) fn leave(rack: &mut Rack) -> Result<()> {
         "cias leave --dry-run",
         &[
             "guest 101 goes to pve-rack-a-1-2 while it runs",
-            "guest 102 goes to pve-rack-a-1-2 and is SHUT DOWN",
+            match rack.platform {
+                Platform::Pve3 => "guest 102 goes to pve-rack-a-1-2 and is SHUT DOWN",
+                Platform::Pve9 => "guest 102 goes to pve-rack-a-1-2 while it runs",
+            },
             "guest 111 goes to pve-rack-a-1-2 and is SHUT DOWN meanwhile: 3 MB",
         ],
     )?;

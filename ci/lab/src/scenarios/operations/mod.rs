@@ -5,6 +5,7 @@ mod database_guest;
 mod day_two;
 mod departures;
 mod disk_removal;
+mod failed_moves;
 mod failing_disk;
 mod findings;
 mod gateway_moves;
@@ -75,6 +76,12 @@ pub(crate) const ALL: &[Scenario] = &[
         3,
         restores::run,
         "restores refuse another guest's archive and keep shared disks; the old node keeps its disks, and `cias revert` goes back"
+    ),
+    scenario!(
+        "failed-moves",
+        3,
+        failed_moves::run,
+        "a guest that cannot start comes back, a rebuild spares an unmounted storage, and a failed restore stops a removal"
     ),
     scenario!(
         "repair",

@@ -50,6 +50,11 @@ pub fn migrate_live(kind: GuestKind, id: u32, target: &str) -> Command {
     migrate(kind, id, target).args(["-online", "1"])
 }
 
+/// The same for a VM with local disks, where the platform can do that.
+pub fn migrate_live_with_disks(id: u32, target: &str) -> Command {
+    migrate_live(GuestKind::Vm, id, target).args(["-with-local-disks", "1"])
+}
+
 /// Removes the lock from a guest's configuration. `OpenVZ` has no locks.
 pub fn unlock(kind: GuestKind, id: u32) -> Command {
     on_guest(kind, "unlock", id)

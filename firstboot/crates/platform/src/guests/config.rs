@@ -42,27 +42,63 @@ pub fn vm_owner(root: &Sysroot, id: u32) -> Option<String> {
         .find(|node| root.exists(&vm_config_file(node, id)))
 }
 
-/// The node that a guest of either kind belongs to, and its kind.
-pub fn find_guest(root: &Sysroot, id: u32) -> Option<(String, GuestKind)> {
-    pmxcfs::node_names(root).into_iter().find_map(|node| {
-        let kind = GuestKind::ALL
-            .into_iter()
-            .find(|kind| root.exists(&kind.config_file(&node, id)))?;
-        Some((node, kind))
-    })
+/// The node that a guest of either kind belongs to, and its kind. `None` only if all of `/etc/pve`
+/// could be read.
+pub fn find_guest(root: &Sysroot, id: u32) -> Result<Option<(String, GuestKind)>> {
+    // One pass misses a guest that moves to a directory which that pass has seen already.
+    for _ in 0..2 {
+        for node in root.try_list_dir(NODES_DIR)? {
+            for kind in GuestKind::ALL {
+                if root.try_exists(&kind.config_file(&node, id))? {
+                    return Ok(Some((node, kind)));
+                }
+            }
+        }
+    }
+    if !root.exists(NODES_DIR) {
+        pmxcfs::require_mounted(root)?;
+    }
+    Ok(None)
 }
 
 /// The configuration of guest `id` if that is only a placeholder. Proxmox VE 9 reserves the id with
 /// one when a restore begins, and leaves it behind if the restore is interrupted or `qmrestore`
 /// fails.
-pub fn restore_placeholder(root: &Sysroot, id: u32) -> Option<String> {
-    let (node, kind) = find_guest(root, id)?;
-    let file = kind.config_file(&node, id);
-    let settings = GuestSettings::read(root, kind, &file).ok()?;
-    let is_placeholder = settings
+pub fn restore_placeholder(root: &Sysroot, id: u32) -> Result<Option<String>> {
+    let found = read_anywhere(root, id)?.filter(|found| is_placeholder(found.kind, &found.text));
+    Ok(found.map(|found| found.path))
+}
+
+/// A guest's configuration file.
+pub struct ConfigFile {
+    pub path: String,
+    pub kind: GuestKind,
+    pub text: String,
+}
+
+/// Reads the configuration of a guest that may be moving just now.
+pub fn read_anywhere(root: &Sysroot, id: u32) -> Result<Option<ConfigFile>> {
+    while let Some((node, kind)) = find_guest(root, id)? {
+        let path = kind.config_file(&node, id);
+        match root.read_text(&path) {
+            Err(_) if !root.try_exists(&path)? => {}
+            text => {
+                return Ok(Some(ConfigFile {
+                    path,
+                    kind,
+                    text: text?,
+                }));
+            }
+        }
+    }
+    Ok(None)
+}
+
+/// Whether `text` is that of a [placeholder](restore_placeholder).
+pub fn is_placeholder(kind: GuestKind, text: &str) -> bool {
+    GuestSettings::parse(kind, text)
         .entries()
-        .all(|entry| matches!(entry, ("lock", "create") | ("memory", "128")));
-    is_placeholder.then_some(file)
+        .all(|entry| matches!(entry, ("lock", "create") | ("memory", "128")))
 }
 
 /// A guest's firewall rules, which a restore replaces by those of the archive.
@@ -99,12 +135,12 @@ pub fn guests_of_node(root: &Sysroot, node: &str, kind: GuestKind) -> Result<BTr
 }
 
 /// The guests whose configuration is [set aside](set_aside_file) in the directory of `node`.
-pub fn set_aside_guests(root: &Sysroot, node: &str, kind: GuestKind) -> BTreeSet<u32> {
-    let names = root.list_dir(&kind.config_dir(node));
-    names
+pub fn set_aside_guests(root: &Sysroot, node: &str, kind: GuestKind) -> Result<BTreeSet<u32>> {
+    let names = root.try_list_dir(&kind.config_dir(node))?;
+    Ok(names
         .iter()
         .filter_map(|name| name.strip_suffix(".conf.dead")?.parse().ok())
-        .collect()
+        .collect())
 }
 
 /// The containers that belong to `node`, of the kind that the platform has.
@@ -166,6 +202,8 @@ pub struct GuestConfig {
     pub name: String,
     /// The MAC addresses of the NICs, in upper case.
     pub macs: BTreeSet<String>,
+    /// The bridges to which the NICs are connected.
+    pub bridges: BTreeSet<String>,
     /// Further arguments for QEMU, which runs as root; may be empty.
     pub args: String,
     /// In MiB.
@@ -291,6 +329,9 @@ impl GuestConfig {
             macs: numbered_settings(&["net"])
                 .flat_map(|(_, nic)| mac_addresses(nic))
                 .collect(),
+            bridges: numbered_settings(&["net"])
+                .flat_map(|(_, nic)| bridge_names(nic))
+                .collect(),
             args: value("args").to_owned(),
             memory_mib: value("memory")
                 .trim_start_matches("current=")
@@ -350,6 +391,7 @@ impl GuestConfig {
             kind: GuestKind::OpenVz,
             name: value("HOSTNAME").to_owned(),
             macs: guest_macs.flat_map(mac_addresses).collect(),
+            bridges: bridge_names(value("NETIF")).collect(),
             memory_mib: memory.unwrap_or(DEFAULT_MEMORY_MIB),
             disk_sharing: DiskSharing::of(&volumes),
             disk_paths: vec![private],
@@ -363,6 +405,13 @@ impl GuestConfig {
 /// The other sections are `[PENDING]`, and those with a colon in their name.
 fn is_snapshot_header(line: &str) -> bool {
     line.starts_with('[') && !line.contains(':') && !line.starts_with("[PENDING]")
+}
+
+fn bridge_names(options: &str) -> impl Iterator<Item = String> {
+    options
+        .split([',', ';'])
+        .filter_map(|option| option.strip_prefix("bridge="))
+        .map(str::to_owned)
 }
 
 fn mac_addresses(options: &str) -> impl Iterator<Item = String> {

@@ -25,14 +25,17 @@ pub trait GuestHost: Sync {
     /// Whether a migration can copy this volume on a local `storage` if it has snapshots.
     fn migrates_snapshots_of(&self, volume: &str, storage: &Storage) -> bool;
 
+    /// Whether a running VM can migrate with its local disks, unless they have snapshots.
+    fn migrates_local_disks_live(&self) -> bool;
+
     /// Whether a VM with a serial port on a socket can migrate.
     fn migrates_serial_sockets(&self) -> bool;
 
     /// Whether `qmrestore` takes only archives that are named like those of vzdump.
     fn restores_only_vzdump_names(&self) -> bool;
 
-    /// Whether the logical volumes of a guest are renamed when it is set aside, as its files are.
-    fn sets_logical_volumes_aside(&self) -> bool;
+    /// Whether CIAS looks for a guest's logical volumes, and sets them aside, as it does files.
+    fn manages_logical_volumes(&self) -> bool;
 
     /// The keys of a guest that may tie it to its node, because we do not know them.
     fn unknown_keys(&self, settings: &GuestSettings) -> Vec<String>;
@@ -61,6 +64,10 @@ impl GuestHost for Pve3Guests {
         true
     }
 
+    fn migrates_local_disks_live(&self) -> bool {
+        false
+    }
+
     fn migrates_serial_sockets(&self) -> bool {
         false
     }
@@ -69,7 +76,7 @@ impl GuestHost for Pve3Guests {
         false
     }
 
-    fn sets_logical_volumes_aside(&self) -> bool {
+    fn manages_logical_volumes(&self) -> bool {
         false
     }
 
@@ -115,6 +122,10 @@ impl GuestHost for Pve9Guests {
         has_them_inside || ["btrfs", "zfspool"].contains(&storage.kind.as_str())
     }
 
+    fn migrates_local_disks_live(&self) -> bool {
+        true
+    }
+
     fn migrates_serial_sockets(&self) -> bool {
         true
     }
@@ -123,7 +134,7 @@ impl GuestHost for Pve9Guests {
         true
     }
 
-    fn sets_logical_volumes_aside(&self) -> bool {
+    fn manages_logical_volumes(&self) -> bool {
         true
     }
 

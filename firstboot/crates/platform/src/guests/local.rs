@@ -25,6 +25,9 @@ const START_ALL_TASK: &str = "startall";
 /// The names of Proxmox VE's tasks that stop one guest.
 const STOP_TASKS: [&str; 5] = ["qmshutdown", "qmstop", "qmsuspend", "vzshutdown", "vzstop"];
 
+/// The names of its tasks that migrate or restore one guest.
+const MOVE_TASKS: [&str; 4] = ["qmigrate", "qmrestore", "vzmigrate", "vzrestore"];
+
 /// What the programs of Proxmox VE print on standard error when they cannot reach pmxcfs.
 const PMXCFS_UNREACHABLE: &str = "ipcc_send_rec failed";
 
@@ -65,7 +68,7 @@ pub fn local_guests(root: &Sysroot) -> Result<Vec<LocalGuest>> {
     let mut guests = Vec::new();
     for kind in GuestKind::ALL {
         let directory = kind.local_config_dir();
-        for name in root.list_dir(&directory) {
+        for name in root.try_list_dir(&directory)? {
             let Some(id) = name.strip_suffix(".conf").and_then(|id| id.parse().ok()) else {
                 continue;
             };
@@ -139,13 +142,36 @@ pub fn are_guests_being_started(root: &Sysroot) -> bool {
 
 /// Whether Proxmox VE is stopping a guest, which may take minutes.
 pub fn is_being_stopped(root: &Sysroot, id: u32) -> bool {
+    has_task(root, &STOP_TASKS, id)
+}
+
+/// Whether Proxmox VE is migrating, restoring or stopping a guest on this node. Its programs run on
+/// when the one that has called them is killed.
+pub fn is_being_moved(root: &Sysroot, id: u32) -> bool {
+    let id_argument = id.to_string();
+    // The programs are scripts, so their names follow those of Perl and its options.
+    let is_call = |pair: &[&str]| match pair[0].rsplit('/').next() {
+        Some("qm" | "pct" | "pvectl") => ["migrate", "restore", "shutdown"].contains(&pair[1]),
+        Some("qmrestore" | "vzrestore") => true,
+        _ => false,
+    };
+    let is_command = |words: &[&str]| {
+        words.windows(2).take(3).any(is_call) && words.contains(&id_argument.as_str())
+    };
+
+    !root.find_processes(is_command).is_empty()
+        || has_task(root, &MOVE_TASKS, id)
+        || is_being_stopped(root, id)
+}
+
+fn has_task(root: &Sysroot, names: &[&str], id: u32) -> bool {
     // The title of a task is `task UPID:NODE:PID:START:TIME:NAME:ID:USER:`.
-    let markers = STOP_TASKS.map(|task| format!(":{task}:{id}:"));
-    let is_stop_task = |words: &[&str]| {
+    let markers: Vec<String> = names.iter().map(|task| format!(":{task}:{id}:")).collect();
+    let is_task = |words: &[&str]| {
         let title = words.join(" ");
         title.starts_with("task UPID:") && markers.iter().any(|marker| title.contains(marker))
     };
-    !root.find_processes(is_stop_task).is_empty()
+    !root.find_processes(is_task).is_empty()
 }
 
 /// The guests of that kind that run on this node.
@@ -383,6 +409,25 @@ mod tests {
             .map(|guest| (guest.id, guest.starts_at_boot))
             .collect();
         assert_eq!(shown, [(102, true), (100, true), (101, true), (105, false)]);
+    }
+
+    #[test]
+    fn only_a_command_or_a_task_for_this_guest_counts_as_its_move() {
+        for (words, wanted) in [
+            ("perl -T /usr/sbin/qm migrate 101 b", true),
+            ("qmrestore /a.vma 101", true),
+            ("task UPID:a:1:2:3:vzrestore:101:root@pam:", true),
+            ("qm migrate 1010 b", false),
+            ("kvm -id 101 -name restore", false),
+        ] {
+            let tree = Tree::from_text("/proc/7/\n");
+            std::fs::write(
+                tree.root().path("/proc/7/cmdline"),
+                words.replace(' ', "\0"),
+            )
+            .unwrap();
+            assert_eq!(is_being_moved(&tree.root(), 101), wanted, "{words}");
+        }
     }
 
     #[test]

@@ -7,6 +7,17 @@ use anyhow::Result;
 use cias_host::runner::Command;
 use cias_host::system::System;
 
+/// The storage that the installer of Proxmox VE 9 makes for the disks of guests.
+pub const DEFAULT_STORAGE: &str = "local-lvm";
+
+/// The guest that a volume of [`DEFAULT_STORAGE`] belongs to.
+pub fn guest_on_default_storage(volume: &str) -> Option<u32> {
+    match volume.split('-').collect::<Vec<_>>()[..] {
+        ["pve/vm" | "pve/base", id, "disk", ..] => id.parse().ok(),
+        _ => None,
+    }
+}
+
 pub fn list(system: &System) -> Result<BTreeSet<String>> {
     let list = Command::new("lvs").args(["--noheadings", "-o", "lv_full_name"]);
     let output = system.runner.run(&list)?;

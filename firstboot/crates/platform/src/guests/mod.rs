@@ -8,6 +8,7 @@ pub mod host;
 pub mod list;
 pub mod local;
 pub mod lvm;
+pub mod presence;
 pub mod settings;
 mod task_log;
 pub mod vma;

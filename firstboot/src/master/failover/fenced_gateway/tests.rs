@@ -1,6 +1,7 @@
 use std::ops::Range;
 
 use cias_election::master::state::ElectorPhase;
+use cias_guests::{GuestMove, MoveMethod};
 use cias_host::testing::{Tree, cluster};
 use cias_site::testing::example_with;
 
@@ -13,6 +14,8 @@ use crate::state::role::ELECTOR_VIEW_FILE;
 
 const GATEWAY: &str = "[gateway]\nkind = \"appliance\"\nproxmox_address = \"192.168.56.102\"\n\
                        netmask = \"255.255.255.0\"\ngateway = \"192.168.56.1\"\n";
+
+const GATEWAY_RECORD: &str = "/etc/pve/priv/cias/gateway-machine/record.json";
 
 /// The Master `a`, while `b` is offline with the gateway VM and the HA resource `vm:101`.
 struct Master {
@@ -35,6 +38,7 @@ impl Master {
         master.set_online(0);
         master.put("/var/lib/pve-cluster/config.db", "");
         master.put("/etc/pve/storage.cfg", "dir: local\n\tpath /var/lib/vz\n");
+        master.put(GATEWAY_RECORD, r#"{"is_imported":true}"#);
         master.put(LOCAL_GATEWAY_ARCHIVE, "archive");
         master.put(
             &config::vm_config_file("b", 100),
@@ -75,7 +79,7 @@ impl Master {
             view.written_at = Duration::from_secs(second);
             self.watch.poll(&self.manager, &view, 100).unwrap();
         }
-        !moves::open(&root).is_empty()
+        !moves::open(&root).unwrap().is_empty()
     }
 }
 
@@ -91,7 +95,10 @@ fn the_gateway_is_restored_once_ha_manager_has_recovered_a_resource_of_its_node(
         assert!(master.takes_during(300..310));
         let root = master.tree.root();
         let method = MoveMethod::Restore(LOCAL_GATEWAY_ARCHIVE.to_owned());
-        assert_eq!(moves::open(&root), [GuestMove::new(100, "b", "a", method)]);
+        assert_eq!(
+            moves::open(&root).unwrap(),
+            [MoveRecord::automatic(GuestMove::new(100, "b", "a", method))]
+        );
         assert!(taken_from::contains(&root, "b"));
     }
 }
@@ -144,4 +151,15 @@ fn a_site_that_leaves_its_guests_alone_keeps_the_gateway_down() {
     master.takes_during(0..60);
     master.set_resource("c", "started");
     assert!(!master.takes_during(60..300));
+}
+
+#[test]
+fn a_vm_100_that_is_not_the_recorded_gateway_is_an_ordinary_guest() {
+    for record in ["{}", r#"{"is_imported":true,"macs":["02:00:00:00:00:01"]}"#] {
+        let mut master = Master::new("");
+        master.put(GATEWAY_RECORD, record);
+        master.takes_during(0..60);
+        master.set_resource("c", "started");
+        assert!(!master.takes_during(60..300), "{record}");
+    }
 }

@@ -6,17 +6,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
+use cias_guests::{GuestMove, MoveMethod};
 use cias_host::system::Sysroot;
-use cias_platform::guests::config;
 
 use crate::master::elector::view::ElectorView;
 use crate::master::failover::{FailoverManager, lock};
-use crate::master::guests::move_steps::next_step;
-use crate::master::guests::moves::{self, GuestMove, MoveMethod, timeline_line};
+use crate::master::guests::executor::{MoveStep, next_step};
+use crate::master::guests::moves::{self, MoveRecord, timeline_line};
 use crate::notify::{self, Event};
 
 /// How long a mail waits for the moves that are still open.
 const MAX_MAIL_DELAY: Duration = Duration::from_secs(30);
+
+/// A command's move that is unchanged for this long is reported by mail: it is slow, or the command
+/// was killed.
+const COMMAND_GRACE: Duration = Duration::from_mins(5);
 
 /// What is waiting to be reported.
 #[derive(Default)]
@@ -27,6 +31,8 @@ pub(super) struct GuestMailQueue {
     reported: BTreeMap<(String, u32), String>,
     /// The guests whose move a mail has already reported as unfinished.
     reported_as_open: BTreeSet<u32>,
+    /// The records of commands' moves, and since when each is unchanged.
+    commanded: BTreeMap<u32, (MoveRecord, Duration)>,
     /// Since when there has been something to report.
     waiting_since: Option<Duration>,
 }
@@ -47,6 +53,24 @@ impl GuestMailQueue {
         self.reported.retain(|(node, _), _| !is_back(node));
     }
 
+    /// Returns the `records` without those that a command still follows.
+    fn leave_to_commands(&mut self, records: Vec<MoveRecord>, now: Duration) -> Vec<MoveRecord> {
+        let seen_before = std::mem::take(&mut self.commanded);
+        let (commanded, mut kept): (Vec<_>, Vec<_>) =
+            records.into_iter().partition(|record| record.is_commanded);
+        for record in commanded {
+            let unchanged = seen_before
+                .get(&record.planned.id)
+                .filter(|(earlier, _)| *earlier == record);
+            let since = unchanged.map_or(now, |(_, since)| *since);
+            if now >= since + COMMAND_GRACE {
+                kept.push(record.clone());
+            }
+            self.commanded.insert(record.planned.id, (record, since));
+        }
+        kept
+    }
+
     /// Sends the mail if it is due, and removes the moves that have ended from the journal.
     pub(crate) fn send_if_due(
         &mut self,
@@ -54,11 +78,12 @@ impl GuestMailQueue {
         view: &ElectorView,
     ) -> Result<()> {
         let root = &manager.node.root;
-        let (ended, open): (Vec<_>, Vec<_>) = moves::all(root)
+        let (ended, open): (Vec<_>, Vec<_>) = self
+            .leave_to_commands(moves::all(root)?, view.written_at)
             .into_iter()
-            .partition(|guest_move| guest_move.outcome.is_some());
+            .partition(|record| record.outcome.is_some());
         self.reported_as_open
-            .retain(|id| open.iter().any(|guest_move| guest_move.id == *id));
+            .retain(|id| open.iter().any(|record| record.planned.id == *id));
         let mut unreported = prune_open_moves(root, view, open)?;
         unreported.retain(|guest_move| !self.reported_as_open.contains(&guest_move.id));
 
@@ -100,29 +125,43 @@ impl GuestMailQueue {
     }
 }
 
-/// Returns the `open` moves in which a reachable node has a step to do. Removes those that have
-/// become pointless.
+/// Returns the `open` moves that are worth a line. Removes those that have become pointless.
 fn prune_open_moves(
     root: &Sysroot,
     view: &ElectorView,
-    open: Vec<GuestMove>,
+    open: Vec<MoveRecord>,
 ) -> Result<Vec<GuestMove>> {
     let is_up = |name: &str| {
         view.heartbeats()
             .any(|(host, heartbeat)| host.name == name && heartbeat.has_lease)
     };
+    let runs_on = |name: &str, id| {
+        view.heartbeats()
+            .any(|(host, heartbeat)| host.name == name && heartbeat.runs(id))
+    };
 
     let mut in_progress = Vec::new();
-    for guest_move in open {
-        let has_step = |node: &str| is_up(node) && next_step(root, node, &guest_move).is_some();
-        if has_step(&guest_move.from) || has_step(&guest_move.to) {
-            in_progress.push(guest_move);
-        } else if config::find_guest(root, guest_move.id)
-            .is_some_and(|(owner, _)| owner != guest_move.to && is_up(&owner))
-        {
-            // The guest's old node came back before it was taken, or the administrator has moved
-            // it.
-            guest_move.remove(root)?;
+    for record in open {
+        // The owner is read before and after, because another node may be moving the guest.
+        let owner = record.owner(root)?;
+        let is_settled = owner.as_deref().is_none_or(is_up);
+        match next_step(root, &record)? {
+            // An earlier release ends no command's move, and must not start the guest after an upgrade.
+            Some((node, MoveStep::Start))
+                if record.is_commanded && runs_on(node, record.planned.id) =>
+            {
+                record.remove(root)?
+            }
+            Some((_, MoveStep::Start | MoveStep::Reinstate(_))) if record.is_commanded => {
+                in_progress.push(record.planned);
+            }
+            Some((node, _)) if is_up(node) && !record.is_commanded => {
+                in_progress.push(record.planned);
+            }
+            // The guest's old node came back before it was taken, or the administrator has moved or
+            // destroyed it.
+            None if is_settled && record.owner(root)? == owner => record.remove(root)?,
+            _ => {}
         }
     }
     Ok(in_progress)

@@ -5,6 +5,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use cias_election::founder::MachineId;
 use cias_election::master::guest_lease::GUEST_LEASE;
+use cias_guests::{GuestMove, MoveMethod, Plan};
 use cias_host::clock;
 use cias_host::wait::Wait;
 use cias_platform::cluster::members::Members;
@@ -14,7 +15,7 @@ use cias_platform::programs::quiet_runner;
 use crate::master::elector::view::ElectorView;
 use crate::master::failover::{FailoverManager, lock};
 use crate::master::guests::absence::LocalGuestState;
-use crate::master::guests::moves::{self, GuestMove, GuestOwnership, MoveMethod};
+use crate::master::guests::moves::{self, GuestOwnership};
 use crate::master::guests::ownership_check::OwnershipReply;
 use crate::master::guests::{absence, taken_from};
 
@@ -68,8 +69,9 @@ pub(crate) fn guest_ownership(
 
     let is_starting =
         |guest_move: &GuestMove| guest_move.from == name && guest_move.method == MoveMethod::Shared;
-    let starting = moves::open(root)
+    let starting = moves::open(root)?
         .into_iter()
+        .map(|record| record.planned)
         .filter(is_starting)
         .map(|guest_move| guest_move.id)
         .collect();
@@ -119,8 +121,12 @@ fn ensure_unreachable(manager: &FailoverManager, name: &str) -> Result<(ElectorV
 }
 
 /// Accepts the administrator's declaration that the node `name` is off. An error says what speaks
-/// against it.
-pub(crate) fn accept_dead_node(manager: &FailoverManager, name: &str) -> Result<()> {
+/// against it. Earlier releases have `shown` no plan.
+pub(crate) fn accept_dead_node(
+    manager: &FailoverManager,
+    name: &str,
+    shown: Option<Plan>,
+) -> Result<()> {
     let (_, members) = ensure_unreachable(manager, name)?;
 
     let mut absences = lock(&manager.absences);
@@ -128,7 +134,15 @@ pub(crate) fn accept_dead_node(manager: &FailoverManager, name: &str) -> Result<
     if members.nodes.contains_key(name) {
         taken_from::record(&manager.node.root, name)?;
     }
+    match shown {
+        Some(plan) => absences.shown_plans.insert(name.to_owned(), plan),
+        None => absences.shown_plans.remove(name),
+    };
     absences.declare_dead(name, clock::monotonic());
+    // `cias remove` waits for this report, and must not find that of an earlier declaration.
+    manager.update_report(|report| {
+        report.lost_nodes.remove(name);
+    })?;
     drop(absences);
 
     manager.log_line(&format!("guests: {name} is declared dead"));

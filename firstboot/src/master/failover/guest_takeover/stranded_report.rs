@@ -58,7 +58,7 @@ fn outcomes(root: &Sysroot, name: &str, lost: &LostNode) -> Result<BTreeMap<u32,
     let mut outcomes = BTreeMap::new();
 
     for id in lost.running_guests.iter().flat_map(BTreeMap::keys) {
-        if let Some((owner, _)) = config::find_guest(root, *id)
+        if let Some((owner, _)) = config::find_guest(root, *id)?
             && owner != name
             && ha_guests.contains(id)
         {

@@ -13,7 +13,8 @@ use cias_platform::guests::config::{self, GuestConfig};
 use crate::cluster::peers;
 use crate::master::elector::view::ElectorView;
 use crate::master::failover::{FailoverManager, lock};
-use crate::master::guests::{opt_out, processes, site_maintenance};
+use crate::master::guests::{inventory, opt_out, processes, site_maintenance};
+use crate::services::gateway;
 
 /// How often the configurations are read while no guest starts or stops.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(10);
@@ -45,6 +46,7 @@ impl GuestClassifier {
         let members = manager.proven_members().ok();
         if members.is_some() {
             opt_out::publish(root, &manager.node.site, &view.status.name)?;
+            inventory::publish_bridges(root, &view.status.name)?;
         }
 
         // `pvecm expected 1` gives a node a quorum that proves nothing.
@@ -84,6 +86,7 @@ fn classify_guests(manager: &FailoverManager, own_name: &str) -> Result<FencingP
     };
 
     let rgmanager_guests = conf::rgmanager_guests(root);
+    let gateway = gateway::recorded_vm(root, site)?;
     let running = processes::running(root);
     let mut guests = BTreeMap::new();
     for id in config::vms_of_node(root, own_name)? {
@@ -98,7 +101,7 @@ fn classify_guests(manager: &FailoverManager, own_name: &str) -> Result<FencingP
                 if guest.lock == "backup" && running.get(&id).is_some_and(was_started_paused) {
                     FencingClass::BackupOnly
                 } else {
-                    FencingClass::of(&guest, site.gateway_vm() == Some(id), local_grace)
+                    FencingClass::of(&guest, gateway == Some(id), local_grace)
                 }
             }
         };

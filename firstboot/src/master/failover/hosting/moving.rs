@@ -9,8 +9,9 @@ use anyhow::Result;
 
 use crate::master::elector::view::ElectorView;
 use crate::master::failover::FailoverManager;
-use crate::master::guests::move_steps::{self, MoveStep};
-use crate::master::guests::moves::{self, GuestMove};
+use crate::master::guests::executor::{self, MoveExecutor, MoveLock, MoveStep};
+use crate::master::guests::moves::{self, MoveRecord};
+use crate::services::gateway;
 
 /// More restores at once would only share the same disks and network. The gateway's is not counted.
 const MAX_PARALLEL_RESTORES: usize = 3;
@@ -55,51 +56,83 @@ impl MoveWorkers {
     ) -> Result<()> {
         let root = &manager.node.root;
         let own_name = &view.status.name;
-        let gateway = manager.node.site.gateway_vm();
 
-        for guest_move in moves::open(root) {
+        for record in moves::open(root)? {
+            let id = record.planned.id;
             // The other end of a live migration may have outlived the dead node.
             let runs_elsewhere = view
                 .heartbeats()
-                .any(|(host, heartbeat)| host.name != *own_name && heartbeat.runs(guest_move.id));
-            if runs_elsewhere || self.0.contains_key(&guest_move.id) {
-                continue;
-            }
-            let Some(step) = move_steps::next_step(root, own_name, &guest_move) else {
+                .any(|(host, heartbeat)| host.name != *own_name && heartbeat.runs(id));
+            let Some((node, step)) = executor::next_step(root, &record)? else {
                 continue;
             };
+            if self.0.contains_key(&id) || (runs_elsewhere && step != MoveStep::CheckHandOver) {
+                continue;
+            }
+            if node != own_name {
+                if step == MoveStep::CheckHandOver && !view.is_reachable(node) {
+                    accept_from_lost_node(manager, own_name, &record)?;
+                }
+                continue;
+            }
 
-            let is_restore =
-                matches!(step, MoveStep::Restore(..)) && gateway != Some(guest_move.id);
+            let gateway = gateway::recorded_vm(root, &manager.node.site)?;
+            let is_restore = matches!(step, MoveStep::Restore(..)) && gateway != Some(id);
             let restores = self.0.values().filter(|worker| worker.is_restore).count();
             if is_restore && restores >= MAX_PARALLEL_RESTORES {
                 continue;
             }
 
-            manager.proven_members()?;
-            let id = guest_move.id;
             let manager = manager.clone();
             let own_name = own_name.clone();
-            let thread = std::thread::spawn(move || run_step(&manager, &own_name, &guest_move));
+            let thread =
+                std::thread::spawn(move || run_step(&manager, &own_name, &record, gateway));
             self.0.insert(id, MoveWorker { is_restore, thread });
         }
         Ok(())
     }
 }
 
-fn run_step(manager: &FailoverManager, own_name: &str, guest_move: &GuestMove) -> Result<()> {
-    // The move was read before `/etc/pve` was proven live, so it is checked again.
+/// Lets a migration go on whose old node was lost after the guest had arrived here.
+fn accept_from_lost_node(
+    manager: &FailoverManager,
+    own_name: &str,
+    record: &MoveRecord,
+) -> Result<()> {
     let root = &manager.node.root;
-    let Some(step) = move_steps::next_step(root, own_name, guest_move) else {
-        return Ok(());
-    };
-    if !moves::open(root).contains(guest_move) {
+    if record.planned.to != own_name || record.owner(root)?.as_deref() != Some(own_name) {
         return Ok(());
     }
+    let is_online = manager.proven_members()?.is_online(&record.planned.from);
+    if is_online || moves::find(root, record.planned.id)?.as_ref() != Some(record) {
+        return Ok(());
+    }
+    MoveRecord {
+        is_handed_over: true,
+        ..record.clone()
+    }
+    .write(root)
+}
 
+fn run_step(
+    manager: &FailoverManager,
+    own_name: &str,
+    record: &MoveRecord,
+    gateway: Option<u32>,
+) -> Result<()> {
+    let root = &manager.node.root;
+    let lock = MoveLock::wait_for(root, record.planned.id)?;
+    // The record was read before `/etc/pve` was proven live, so it is checked again.
+    manager.proven_members()?;
+    if moves::find(root, record.planned.id)?.as_ref() != Some(record) {
+        return Ok(());
+    }
     manager.with_log(|system| {
-        let GuestMove { id, from, to, .. } = guest_move;
-        log::debug!("guests: {id} moves from {from} to {to}: {step:?}");
-        move_steps::carry_out(system, guest_move, step, manager.node.site.gateway_vm())
+        MoveExecutor {
+            system,
+            own_name,
+            gateway,
+        }
+        .advance(&lock)
     })
 }

@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 use crate::master::elector::view::ElectorView;
 use crate::master::failover::{FailoverManager, lock};
 use crate::master::guests::moves::{self, GuestOwnership, timeline_line};
-use crate::master::guests::{move_steps, superseded};
+use crate::master::guests::{control, superseded};
 use crate::notify::event::EventKind;
 use crate::notify::{self, Event};
 
@@ -83,7 +83,7 @@ pub(super) fn poll(manager: &Arc<FailoverManager>, view: &ElectorView) -> Result
             }
 
             manager.proven_members()?;
-            restart_recorded_guests(manager, &view.status.name, &record);
+            restart_recorded_guests(manager, &view.status.name, &record)?;
             RunningGuestsRecord::default().write(root)?;
         }
         files::write(&root.path(RESTART_DONE_MARKER), "", 0o644)?;
@@ -218,11 +218,11 @@ fn restart_recorded_guests(
     manager: &Arc<FailoverManager>,
     own_name: &str,
     record: &RunningGuestsRecord,
-) {
+) -> Result<()> {
     let deadline = clock::monotonic() + MOUNT_TIMEOUT;
-    let guests = guests_to_restart(&manager.node.root, own_name, record);
+    let guests = guests_to_restart(&manager.node.root, own_name, record)?;
     if record.reset_reason.is_none() && guests.iter().all(|(_, guest)| guest.starts_at_boot) {
-        return;
+        return Ok(());
     }
 
     let lines: Vec<String> = std::thread::scope(|scope| {
@@ -242,6 +242,7 @@ fn restart_recorded_guests(
     }
 
     notify_of_reset(manager, own_name, record, &lines);
+    Ok(())
 }
 
 /// The recorded guests that this node still owns, and that are not being moved.
@@ -249,22 +250,22 @@ fn guests_to_restart(
     root: &Sysroot,
     own_name: &str,
     record: &RunningGuestsRecord,
-) -> Vec<(u32, GuestConfig)> {
-    let moving: BTreeSet<u32> = moves::open(root)
+) -> Result<Vec<(u32, GuestConfig)>> {
+    let moving: BTreeSet<u32> = moves::open(root)?
         .iter()
-        .map(|guest_move| guest_move.id)
+        .map(|open| open.planned.id)
         .collect();
 
     let mut guests = Vec::new();
     for &id in record.guests.difference(&moving) {
-        if let Some((owner, kind)) = config::find_guest(root, id)
+        if let Some((owner, kind)) = config::find_guest(root, id)?
             && owner == own_name
-            && let Ok(guest) = GuestConfig::read(root, &kind.config_file(own_name, id))
         {
+            let guest = GuestConfig::read(root, &kind.config_file(own_name, id))?;
             guests.push((id, guest));
         }
     }
-    guests
+    Ok(guests)
 }
 
 /// Starts a guest once its disks are there, or at the `deadline`. Returns its line for the mail.
@@ -282,7 +283,7 @@ fn restart_guest(
     let started = manager.with_log(|system| {
         let has_disks = || Ok(guest.disk_paths.iter().all(|file| system.root.exists(file)));
         Wait::new(system.runner, deadline.saturating_sub(clock::monotonic())).until(has_disks)?;
-        move_steps::start(system, own_name, id)
+        control::start(system, own_name, id)
     });
     match started {
         Ok(()) => timeline_line(id, own_name, "was started again"),

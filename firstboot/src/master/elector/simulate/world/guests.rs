@@ -194,6 +194,7 @@ impl ClusterSimulation<'_> {
             let candidate = TakeoverCandidate {
                 id: *guest,
                 config: &config,
+                is_gateway: false,
                 was_arriving: files.open_moves.contains(guest),
             };
             takeover::decide(site, lost, restore_delay, &candidate) == TakeoverDecision::Take

@@ -9,7 +9,7 @@ use cias_host::system::Sysroot;
 use cias_platform::guests::config::GuestConfig;
 use cias_platform::guests::volume::VolumeRole;
 
-/// Syncs the local images of a stopped guest. A container's directory is left out: a flush for each
+/// Syncs the local images of a guest. A container's directory is left out: a flush for each
 /// file would keep it down for minutes, `sync` would also wait for a NAS that hangs, and kernel
 /// 2.6.32 has no `syncfs`.
 pub(super) fn sync_local_disks(root: &Sysroot, config_file: &str) -> Result<()> {

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use cias_guests::GuestMove;
 use cias_host::outcome::ErrorClass;
 use cias_host::system::System;
 use cias_host::wait::Wait;
@@ -11,8 +12,7 @@ use cias_platform::cluster::{durability, ha_fencing};
 use cias_platform::fencing::ha_status::HaStatus;
 use cias_platform::guests::ha;
 
-use super::request::PlannedMigration;
-use crate::master::guests::move_steps::DISK_COPY_TIMEOUT;
+use super::restore::DISK_COPY_TIMEOUT;
 
 /// ha-manager reads its requests every ten seconds.
 const REQUEST_TIMEOUT: Duration = Duration::from_mins(2);
@@ -36,8 +36,10 @@ fn wait_until(
 
 /// Asks for a migration, and waits for its end. ha-manager itself stops and starts the guest where
 /// that is needed, also after a failure.
-pub(super) fn migrate(system: &System, planned: &PlannedMigration) -> Result<()> {
-    let &PlannedMigration { id, kind, ref to } = planned;
+pub(super) fn migrate(system: &System, planned: &GuestMove) -> Result<()> {
+    let &GuestMove {
+        id, kind, ref to, ..
+    } = planned;
     let has_arrived = || system.root.exists(&kind.config_file(to, id));
 
     let what = format!("take a request for guest {id}");
@@ -50,15 +52,21 @@ pub(super) fn migrate(system: &System, planned: &PlannedMigration) -> Result<()>
     wait_until(system, &what, REQUEST_TIMEOUT, |status| {
         status.is_moving(kind, id) || has_arrived()
     })?;
-    wait_until(system, &what, DISK_COPY_TIMEOUT, |status| {
-        !status.is_moving(kind, id)
-    })?;
+    wait_while_moving(system, planned)?;
 
     ensure!(
         has_arrived(),
         "guest {id} has not gone to {to}: the tasks in the web interface and `ha-manager status` show why"
     );
     durability::sync_pmxcfs(&system.root)
+}
+
+/// Returns at once for a guest that is not ha-manager's.
+pub(super) fn wait_while_moving(system: &System, planned: &GuestMove) -> Result<()> {
+    let what = format!("move guest {}", planned.id);
+    wait_until(system, &what, DISK_COPY_TIMEOUT, |status| {
+        !status.is_moving(planned.kind, planned.id)
+    })
 }
 
 /// Whether ha-manager has guests, and reads its requests.
@@ -68,7 +76,7 @@ fn is_at_work(system: &System) -> bool {
 }
 
 /// Keeps ha-manager from bringing guests to `node`, after a failure or for the sake of a rule.
-pub(super) fn begin_maintenance(system: &System, node: &str) -> Result<()> {
+pub(crate) fn begin_maintenance(system: &System, node: &str) -> Result<()> {
     if !is_at_work(system) {
         return Ok(());
     }
@@ -80,7 +88,7 @@ pub(super) fn begin_maintenance(system: &System, node: &str) -> Result<()> {
 }
 
 /// Undoes [`begin_maintenance`]. If `node` `is_reachable`, waits until guests may move there.
-pub(super) fn end_maintenance(system: &System, node: &str, is_reachable: bool) -> Result<()> {
+pub(crate) fn end_maintenance(system: &System, node: &str, is_reachable: bool) -> Result<()> {
     if !HaStatus::read(&system.root).is_maintenance_requested(node) {
         return Ok(());
     }
@@ -152,11 +160,7 @@ mod tests {
             asked_with: Mutex::default(),
             fake: Pve9Fake::default(),
         };
-        let planned = PlannedMigration {
-            id: 101,
-            kind: cias_platform::guests::GuestKind::Vm,
-            to: "b".to_owned(),
-        };
+        let planned = GuestMove::new(101, "a", "b", cias_guests::MoveMethod::MigrateLive);
 
         let result = migrate(&System::new(tree.root(), &manager), &planned);
 
