@@ -82,7 +82,7 @@ pub fn run(
 fn plan_failover(root: &Sysroot, site: &Site, view: &ElectorView, name: &str) -> Result<Plan> {
     let mut inventory =
         inventory::of_dead_node(root, view, name, gateway::recorded_vm(root, site)?)?;
-    let managed_by_ha = ha::managed_guests(root);
+    let managed_by_ha = ha::managed_guests(root)?;
     inventory
         .guests
         .retain(|guest| !managed_by_ha.contains(&guest.config.id));

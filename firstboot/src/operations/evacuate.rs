@@ -228,7 +228,7 @@ fn inspect_guest(
     if conf::rgmanager_guests(root).contains(&id) {
         obstacles.push("rgmanager decides where it runs: move it with `clusvcadm`".to_owned());
     }
-    if ha::ha_manager_guests(root).contains(&id)
+    if ha::ha_manager_guests(root)?.contains(&id)
         && let Some(operation) = ha_fencing::disarmed_by(root)
     {
         obstacles.push(format!(

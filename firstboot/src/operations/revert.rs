@@ -144,7 +144,7 @@ fn present_guest(local_node: &LocalNode, copy: &SetAsideCopy) -> Result<Guest> {
             present.lock
         ));
     }
-    if ha::managed_guests(root).contains(&id) {
+    if ha::managed_guests(root)?.contains(&id) {
         obstacles.push(format!(
             "Proxmox VE's HA decides where guest {id} runs: take it out of HA first"
         ));

@@ -67,7 +67,7 @@ pub fn begin(local_node: &LocalNode) -> Result<OperationReport> {
         "the site is in maintenance until `cias maintenance off --site`",
         "no guest is frozen or taken over, no node is removed, and only a UPS can shut the site down",
     ]);
-    if !ha::ha_manager_guests(local_node.root).is_empty() {
+    if !ha::ha_manager_guests(local_node.root)?.is_empty() {
         done.steps.push(
             "ha-manager is disarmed: its guests run on, but cannot be started, stopped or moved"
                 .to_owned(),

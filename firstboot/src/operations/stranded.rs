@@ -49,7 +49,7 @@ pub(super) fn plan(local_node: &LocalNode, name: &str) -> Result<(Plan, Operatio
     let mut inventory = take_inventory(local_node, name)?;
     let mut remarks = Vec::new();
 
-    let ha_guests = ha::ha_manager_guests(root);
+    let ha_guests = ha::ha_manager_guests(root)?;
     for guest in inventory
         .guests
         .extract_if(.., |guest| ha_guests.contains(&guest.config.id))
@@ -207,7 +207,8 @@ fn wait_for_ha_manager(local_node: &LocalNode, name: &str) -> Result<()> {
     let is_elsewhere = |id| {
         config::find_guest(root, id).is_ok_and(|found| found.is_none_or(|(owner, _)| owner != name))
     };
-    let have_left = || ha::ha_manager_guests(root).into_iter().all(is_elsewhere);
+    let have_left =
+        || ha::ha_manager_guests(root).is_ok_and(|ids| ids.into_iter().all(is_elsewhere));
     if have_left() {
         return Ok(());
     }

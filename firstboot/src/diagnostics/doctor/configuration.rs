@@ -107,7 +107,7 @@ fn check_ha_is_armed(system: &System, node: &CheckContext) -> Result<Vec<Finding
 
 /// Finds a daemon of the HA manager that was left stopped, as by a repair that was killed.
 fn check_ha_is_running(system: &System, node: &CheckContext) -> Result<Vec<Finding>> {
-    if ha::ha_manager_guests(&system.root).is_empty() {
+    if ha::ha_manager_guests(&system.root)?.is_empty() {
         return Ok(Vec::new());
     }
 

@@ -241,7 +241,7 @@ impl GuestTakeover {
         let is_in_maintenance = root.try_exists(&peers::maintenance_marker(name))?;
         let restore_delay =
             automatic_restore_delay(site, conf::configured_nodes(root).len(), is_in_maintenance);
-        let managed_by_ha = ha::managed_guests(root);
+        let managed_by_ha = ha::managed_guests(root)?;
 
         let mut guests = Vec::new();
         let mut certainty = lost.certainty();
@@ -308,7 +308,7 @@ impl GuestTakeover {
 
         let own_name = &view.status.name;
         let is_handing_over = root.try_exists(&peers::maintenance_marker(own_name))?;
-        if host != own_name && !is_handing_over && !ha::managed_guests(root).contains(&id) {
+        if host != own_name && !is_handing_over && !ha::managed_guests(root)?.contains(&id) {
             let guest = Guest::new(GuestConfig::read(root, &file)?, host, GuestState::Running);
             let inventory = inventory::for_target(root, guest, own_name)?;
             let plan = cias_guests::plan(&inventory, &Intent::MigrateTo(own_name.clone()));

@@ -361,7 +361,7 @@ impl MoveExecutor<'_> {
                     restore.finish().context("finishing its restore")
                 })?;
             }
-            if !ha::ha_manager_guests(root).contains(&id) {
+            if !ha::ha_manager_guests(root)?.contains(&id) {
                 notes.extend(self.start(planned)?);
             }
         }

@@ -70,14 +70,14 @@ pub(super) fn wait_while_moving(system: &System, planned: &GuestMove) -> Result<
 }
 
 /// Whether ha-manager has guests, and reads its requests.
-fn is_at_work(system: &System) -> bool {
-    !ha::ha_manager_guests(&system.root).is_empty()
-        && ha_fencing::disarmed_by(&system.root).is_none()
+fn is_at_work(system: &System) -> Result<bool> {
+    Ok(!ha::ha_manager_guests(&system.root)?.is_empty()
+        && ha_fencing::disarmed_by(&system.root).is_none())
 }
 
 /// Keeps ha-manager from bringing guests to `node`, after a failure or for the sake of a rule.
 pub(crate) fn begin_maintenance(system: &System, node: &str) -> Result<()> {
-    if !is_at_work(system) {
+    if !is_at_work(system)? {
         return Ok(());
     }
     system.runner.run(&ha::set_node_maintenance(node, true))?;
@@ -93,7 +93,7 @@ pub(crate) fn end_maintenance(system: &System, node: &str, is_reachable: bool) -
         return Ok(());
     }
     system.runner.run(&ha::set_node_maintenance(node, false))?;
-    if !is_reachable || !is_at_work(system) {
+    if !is_reachable || !is_at_work(system)? {
         return Ok(());
     }
     let what = format!("use {node} again");

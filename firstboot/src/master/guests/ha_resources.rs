@@ -106,7 +106,7 @@ fn describe_conflict(
 pub(crate) fn describe_left_out(root: &Sysroot, site: &Site) -> Result<Vec<String>> {
     let cluster = conf::read_shared(root);
     let gateway = gateway::recorded_vm(root, site)?;
-    let resources = ha::try_resources(root)?;
+    let resources = ha::resources(root)?;
     let jobs = StopModeJobs::read(root)?;
 
     let mut sentences = Vec::new();
@@ -141,7 +141,7 @@ pub(crate) fn update(system: &System, site: &Site, own_name: &str) -> Result<()>
     if votes == 0 || ha_fencing::disarmed_by(root).is_some() {
         return Ok(());
     }
-    let resources = ha::try_resources(root)?;
+    let resources = ha::resources(root)?;
     let jobs = StopModeJobs::read(root)?;
 
     for kind in GuestKind::ALL {
@@ -224,7 +224,7 @@ fn apply(system: &System, guest: &GuestConfig, change: ResourceChange) -> Result
 /// which the loss of one of two nodes would reset the other. Its daemons start again idle.
 fn release_idle_watchdog(system: &System) -> Result<()> {
     let root = &system.root;
-    if !ha::try_resources(root)?.is_empty() || HaStatus::read(root).has_resources() {
+    if !ha::resources(root)?.is_empty() || HaStatus::read(root).has_resources() {
         return Ok(());
     }
     ha_fencing::while_disarmed(system, || Ok(()))

@@ -28,7 +28,7 @@ pub(super) fn migrate(system: &System, planned: &GuestMove) -> Result<()> {
     } = planned;
     let _ha_lock = ha_resources::lock(root)?;
     migration_target::check_by_name(system, kind, id, from, to)?;
-    if ha::ha_manager_guests(root).contains(&id) {
+    if ha::ha_manager_guests(root)?.contains(&id) {
         return ha_manager::migrate(system, planned);
     }
 

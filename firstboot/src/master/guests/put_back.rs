@@ -54,7 +54,7 @@ pub(super) fn on_old_node(
         }
         Ok(())
     };
-    let restarted = if ha::ha_manager_guests(root).contains(&id) {
+    let restarted = if ha::ha_manager_guests(root)?.contains(&id) {
         Ok(())
     } else {
         with_retries(system, restart)

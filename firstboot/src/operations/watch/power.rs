@@ -230,7 +230,8 @@ pub(crate) fn stop_guests(local_node: &LocalNode) -> Result<()> {
     }
 
     // An HA manager that runs stops its own guests at power-off, and lets other nodes take them.
-    let managed = ha::ha_manager_guests(local_node.root);
+    // If its list is unreadable, every guest is shut down, because the power will not wait.
+    let managed = ha::ha_manager_guests(local_node.root).unwrap_or_default();
     if !managed.is_empty() && ha_fencing::is_running(system, HaDaemon::Lrm)? {
         guests.retain(|(_, id)| !managed.contains(id));
     }

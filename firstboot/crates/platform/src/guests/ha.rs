@@ -36,14 +36,7 @@ pub struct HaResource {
 }
 
 /// ha-manager's resources, by guest id.
-pub fn resources(root: &Sysroot) -> BTreeMap<u32, HaResource> {
-    let text = root.read_trimmed(RESOURCES_FILE).unwrap_or_default();
-    let rules = root.read_trimmed(RULES_FILE).unwrap_or_default();
-    parse_resources(&text, &rules)
-}
-
-/// Like [`resources`], but a file that cannot be read is an error.
-pub fn try_resources(root: &Sysroot) -> Result<BTreeMap<u32, HaResource>> {
+pub fn resources(root: &Sysroot) -> Result<BTreeMap<u32, HaResource>> {
     let text = pmxcfs::read_or_empty(root, RESOURCES_FILE)?;
     let rules = pmxcfs::read_or_empty(root, RULES_FILE)?;
     Ok(parse_resources(&text, &rules))
@@ -84,17 +77,18 @@ fn parse_resources(text: &str, rules: &str) -> BTreeMap<u32, HaResource> {
 
 /// The guests that ha-manager starts, stops and moves. For these, `qm` and `pct` only pass a request
 /// on, and return early.
-pub fn ha_manager_guests(root: &Sysroot) -> BTreeSet<u32> {
-    resources(root)
+pub fn ha_manager_guests(root: &Sysroot) -> Result<BTreeSet<u32>> {
+    let text = cias_host::files::read_editable(&root.path(RESOURCES_FILE))?;
+    Ok(parse_resources(&text.unwrap_or_default(), "")
         .into_iter()
         .filter(|(_, resource)| !resource.is_ignored)
         .map(|(id, _)| id)
-        .collect()
+        .collect())
 }
 
 /// The guests of either manager, which CIAS neither starts nor takes over.
-pub fn managed_guests(root: &Sysroot) -> BTreeSet<u32> {
-    &conf::rgmanager_guests(root) | &ha_manager_guests(root)
+pub fn managed_guests(root: &Sysroot) -> Result<BTreeSet<u32>> {
+    Ok(&conf::rgmanager_guests(root) | &ha_manager_guests(root)?)
 }
 
 /// Makes a guest a resource. ha-manager starts it if it does not run.
@@ -132,19 +126,25 @@ mod tests {
     use super::*;
 
     #[test]
+    fn an_unreadable_list_of_resources_is_not_an_empty_one() {
+        let tree = Tree::from_text(&format!("{RESOURCES_FILE}/\n"));
+        assert!(managed_guests(&tree.root()).is_err());
+    }
+
+    #[test]
     fn a_resource_is_ours_until_the_administrator_changes_it() {
         let ours = "\\n\\tcomment added by CIAS\\n\\tmax_restart 60\\n";
         let tree = Tree::from_text(&format!(
-            "{RESOURCES_FILE} = vm: 101{ours}\\nct: 102{ours}\\tstate stopped\\n\\nvm: 103{ours}\\tmax_relocate 3\\n\\n\
+            "/etc/pve/local -> nodes/a\n{RESOURCES_FILE} = vm: 101{ours}\\nct: 102{ours}\\tstate stopped\\n\\nvm: 103{ours}\\tmax_relocate 3\\n\\n\
              vm: 104{ours}\\nvm: 105{ours}\\tstate ignored\\n\\nvm: 106\\n\n\
              {RULES_FILE} = node-affinity: near\\n\\tresources vm:1010,vm:104\\n\n"
         ));
 
-        let found = resources(&tree.root());
+        let found = resources(&tree.root()).unwrap();
         let own_ids = found.iter().filter(|(_, resource)| resource.is_ours);
         assert_eq!(own_ids.map(|(id, _)| *id).collect::<Vec<_>>(), [101, 102]);
         assert_eq!(
-            managed_guests(&tree.root()),
+            managed_guests(&tree.root()).unwrap(),
             BTreeSet::from([101, 102, 103, 104, 106])
         );
     }

@@ -63,7 +63,7 @@ pub struct LocalGuest {
 /// This node's guests, in the order in which Proxmox VE starts them.
 pub fn local_guests(root: &Sysroot) -> Result<Vec<LocalGuest>> {
     let moosefs_storages = moosefs_storages(root);
-    let managed_by_ha = ha::managed_guests(root);
+    let managed_by_ha = ha::managed_guests(root)?;
 
     let mut guests = Vec::new();
     for kind in GuestKind::ALL {

@@ -54,7 +54,7 @@ impl StrandedGuestReports {
 
 /// What becomes of each guest that may have been running on the node `name`.
 fn outcomes(root: &Sysroot, name: &str, lost: &LostNode) -> Result<BTreeMap<u32, String>> {
-    let ha_guests = ha::ha_manager_guests(root);
+    let ha_guests = ha::ha_manager_guests(root)?;
     let mut outcomes = BTreeMap::new();
 
     for id in lost.running_guests.iter().flat_map(BTreeMap::keys) {

@@ -133,7 +133,7 @@ pub(super) fn reset_node(
     let ha_guests = if fencing::of(root).fences_guests() {
         BTreeSet::new()
     } else {
-        ha::ha_manager_guests(root)
+        ha::ha_manager_guests(root).unwrap_or_default()
     };
     let old_copies = thaw_old_copies(manager, system, ownership);
     std::thread::scope(|scope| {
