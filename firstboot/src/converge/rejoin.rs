@@ -141,22 +141,18 @@ pub(super) fn reset_removed_node(system: &System, journal: &mut Journal) -> Resu
     files::remove(&root.path(pause::REJOIN_MARKER))
 }
 
-/// Moves what is in `from`. An entry that an earlier removal has left in `to` gets a number.
+/// Moves what is in `from`. An entry gets a number if an earlier removal has left one of its name in
+/// `to`, to which the record of a guest's copy may point.
 fn move_entries(root: &Sysroot, from: &str, to: &str) -> Result<()> {
     for name in root.try_list_dir(from)? {
         let source = format!("{from}/{name}");
-        let target = format!("{to}/{name}");
+        let mut target = format!("{to}/{name}");
         files::create_dir(&root.path(to), 0o700)?;
 
-        if root.try_exists(&target)? {
-            let mut number = 1;
-            while root.try_exists(&format!("{target}.{number}"))? {
-                number += 1;
-            }
-            files::rename(
-                &root.path(&target),
-                &root.path(&format!("{target}.{number}")),
-            )?;
+        let mut number = 0;
+        while root.try_exists(&target)? {
+            number += 1;
+            target = format!("{to}/{name}.{number}");
         }
         files::rename(&root.path(&source), &root.path(&target))?;
     }

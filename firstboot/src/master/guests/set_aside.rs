@@ -122,10 +122,19 @@ pub(crate) fn forget_deleted(system: &System, own_name: &str) -> Result<()> {
 /// Where a server that was removed under the name `former` moved `path` before it joined again, if
 /// it did.
 fn moved_at_rejoin(root: &Sysroot, former: &str, path: &str) -> Option<String> {
-    let moved = format!(
-        "{LOCAL_STORAGE_PATH}/removed-{former}{}",
-        path.strip_prefix(LOCAL_STORAGE_PATH)?
-    );
+    let (kind, inside) = path
+        .strip_prefix(LOCAL_STORAGE_PATH)?
+        .strip_prefix('/')?
+        .split_once('/')?;
+    let (entry, rest) = inside.split_at(inside.find('/').unwrap_or(inside.len()));
+    let first = format!("{LOCAL_STORAGE_PATH}/removed-{former}/{kind}/{entry}");
+
+    // Each further removal under the same name gives the entry a higher number.
+    let numbered = (1..u32::MAX).map(|number| format!("{first}.{number}"));
+    let newest = numbered
+        .take_while(|directory| root.exists(directory))
+        .last();
+    let moved = newest.unwrap_or(first) + rest;
     root.exists(&moved).then_some(moved)
 }
 

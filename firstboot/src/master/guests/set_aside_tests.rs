@@ -373,3 +373,19 @@ fn on_pve9_logical_volumes_are_set_aside_with_their_snapshots_and_come_back() {
     copy.reinstate(&system).unwrap();
     assert_eq!(*volumes.lock().unwrap(), before);
 }
+
+#[test]
+fn a_server_that_was_removed_twice_finds_the_disks_of_its_last_removal() {
+    let tree = cluster();
+    let root = tree.root();
+    let [first, last] =
+        ["101", "101.1"].map(|entry| format!("/var/lib/vz/removed-a/images/{entry}/a.raw"));
+    let guest = GuestConfig::parse(GuestKind::Vm, 101, "ide0: local:101/a.raw", &[].into());
+    for file in [first, last] {
+        put(&root, &file, "");
+        assert_eq!(
+            set_aside::files_moved_at_rejoin(&root, "a", &guest)[0].kept,
+            file
+        );
+    }
+}
