@@ -89,8 +89,6 @@ impl CronEntry {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LineMatch {
     Identical,
-    /// Written by an earlier version of this program for the same purpose.
-    EarlierVersion,
     /// Has the same purpose but differs: our line after an edit, or an administrator's own.
     Changed,
     Unrelated,
@@ -98,9 +96,8 @@ pub enum LineMatch {
 
 /// The crontab with all `wanted` lines in it, or `None` if it needs no change.
 ///
-/// If a line is present, only its duplicates and earlier versions are removed. Otherwise it
-/// replaces an earlier version, or else the first changed line, or else it is appended. `compare`
-/// compares a line with the wanted one at that index.
+/// If a line is present, only its duplicates are removed. Otherwise it replaces the first changed
+/// line, or else it is appended. `compare` compares a line with the wanted one at that index.
 pub fn with_lines(
     text: &[u8],
     wanted: &[&str],
@@ -125,20 +122,13 @@ pub fn with_lines(
 
         let position_of = |wanted| lines.iter().position(|found| line_match(found) == wanted);
         if let Some(position) = position_of(LineMatch::Identical) {
-            let is_duplicate = |found: &Vec<u8>| {
-                matches!(
-                    line_match(found),
-                    LineMatch::Identical | LineMatch::EarlierVersion
-                )
-            };
+            let is_duplicate = |found: &Vec<u8>| line_match(found) == LineMatch::Identical;
             let all = std::mem::take(&mut lines).into_iter().enumerate();
             lines = all
                 .filter(|(index, found)| *index == position || !is_duplicate(found))
                 .map(|(_, found)| found)
                 .collect();
-        } else if let Some(position) =
-            position_of(LineMatch::EarlierVersion).or_else(|| position_of(LineMatch::Changed))
-        {
+        } else if let Some(position) = position_of(LineMatch::Changed) {
             lines[position] = wanted_line;
         } else {
             if let Some(last) = lines.last_mut().filter(|last| !last.ends_with(b"\n")) {
@@ -169,7 +159,6 @@ mod tests {
     fn correct(text: &[u8]) -> Option<Vec<u8>> {
         with_lines(text, &["ours a"], |_, line| match line.trim_end() {
             "ours a" => LineMatch::Identical,
-            "ours old" => LineMatch::EarlierVersion,
             line if line.starts_with("ours ") => LineMatch::Changed,
             _ => LineMatch::Unrelated,
         })
@@ -193,18 +182,6 @@ mod tests {
             b"ours b\nours a\nours c\n"
         );
         assert_eq!(correct(b"others\nours a").unwrap(), b"others\nours a\n");
-    }
-
-    #[test]
-    fn an_earlier_version_is_replaced_before_an_edited_line() {
-        assert_eq!(
-            correct(b"ours b\nours old\nothers\n").unwrap(),
-            b"ours b\nours a\nothers\n"
-        );
-        assert_eq!(
-            correct(b"ours old\nours b\nours a\nours old\n").unwrap(),
-            b"ours b\nours a\n"
-        );
     }
 
     #[test]
