@@ -473,7 +473,7 @@ mod tests {
             .unwrap();
 
             assert_eq!(
-                Vec::from_iter(merged.files.keys()),
+                merged.files.keys().collect::<Vec<_>>(),
                 [
                     &format!("nodes/c/qemu-server/{wanted}"),
                     "priv/cias/ledger/0"

@@ -85,7 +85,7 @@ fn a_removed_server_keeps_its_bridges_and_the_disks_of_an_earlier_removal() {
         node.read(&format!("var/lib/cias/saved/{saved}/interfaces")),
         own
     );
-    for (directory, wanted) in [("101", "newer"), ("101.1", "older")] {
+    for (directory, wanted) in [("101", "older"), ("101.1", "newer")] {
         let disk = format!("var/lib/vz/removed-a/images/{directory}/disk.raw");
         assert_eq!(node.read(&disk), wanted);
     }

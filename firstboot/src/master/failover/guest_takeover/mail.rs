@@ -150,7 +150,7 @@ fn prune_open_moves(
             Some((node, MoveStep::Start))
                 if record.is_commanded && runs_on(node, record.planned.id) =>
             {
-                record.remove(root)?
+                record.remove(root)?;
             }
             Some((_, MoveStep::Start | MoveStep::Reinstate(_))) if record.is_commanded => {
                 in_progress.push(record.planned);
