@@ -120,6 +120,9 @@ fn kept_keys(own: &Site, cluster: &Site) -> Vec<&'static str> {
     if !own.disks.enable {
         keys.push("disks.enable");
     }
+    if own.disks.first_setup_only {
+        keys.push("disks.first_setup_only");
+    }
     if boldness(&own.disks) < boldness(&cluster.disks) {
         keys.push("disks.wipe");
     }

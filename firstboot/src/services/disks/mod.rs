@@ -41,6 +41,7 @@ use fstab::Fstab;
 use ownership::DiskOwnership;
 use record::DiskRecord;
 
+use crate::cluster::site_file;
 use crate::notify::{self, Event, event::EventKind};
 use crate::services::moosefs::rival::configured_disks;
 use crate::state::journal;
@@ -110,7 +111,13 @@ impl DataDisks {
             return Ok(Vec::new());
         }
 
-        let waits = self.site.disks.first_setup_only && !is_first_setup(&system.root)?;
+        // The site file that this node has missed may spare a disk which its own would format.
+        let root = &system.root;
+        let is_outdated = match journal::read(root)?.and_then(|state| state.identity) {
+            Some(identity) => site_file::is_behind(root, &identity.name)?,
+            None => false,
+        };
+        let waits = (self.site.disks.first_setup_only || is_outdated) && !is_first_setup(root)?;
         let mut plan = self.plan(system, waits.then_some(WipePolicy::OnRequest), lock)?;
         let removed = DiskRecord::read(&system.root)?.removed_uuids;
         for planned in &mut plan {
