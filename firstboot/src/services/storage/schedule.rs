@@ -247,6 +247,17 @@ impl Crontab {
         obsolete.extend(applied.get(GATEWAY_JOB));
 
         let for_all = &wanted_lines(settings)[GUESTS_JOB];
+        // If the administrator's own job still leaves VM 100 out, our line is that VM's only backup.
+        let id = GATEWAY_VM_ID.to_string();
+        let excludes_it = |job: &JobOptions| {
+            job.get("exclude")
+                .is_some_and(|list| list.split(',').any(|guest| guest == id))
+        };
+        let stays_excluded =
+            self.find(&[for_all]).is_none() && self.jobs().any(|(_, job)| excludes_it(&job));
+        if settings.gateway == GatewayPresence::None && stays_excluded {
+            return;
+        }
         if settings.gateway == GatewayPresence::None && self.jobs().any(|(_, job)| job == *for_all)
         {
             obsolete.push(&with_gateway[GUESTS_JOB]);
