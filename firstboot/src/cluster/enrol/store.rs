@@ -38,7 +38,7 @@ pub(crate) fn read(root: &Sysroot) -> Result<EnrolmentState> {
 
     // A name with a dot is a file that is still being written.
     for name in root
-        .list_dir(ENROL_SERVERS_DIR)
+        .try_list_dir(ENROL_SERVERS_DIR)?
         .into_iter()
         .filter(|name| !name.contains('.'))
     {
@@ -74,7 +74,7 @@ pub(crate) fn save_application(root: &Sysroot, application: &JoinApplication) ->
 /// The public key with which a server was admitted.
 pub(crate) fn admitted_key(root: &Sysroot, machine: MachineId) -> Result<Option<String>> {
     let file = format!("{ENROL_KEYS_DIR}/{machine}");
-    if root.exists(&file) {
+    if root.try_exists(&file)? {
         read_json(root, &file).map(Some)
     } else {
         Ok(None)
@@ -148,6 +148,17 @@ mod tests {
             ErrorClass::of(&read(&root).unwrap_err()),
             ErrorClass::BadInput
         );
+    }
+
+    #[test]
+    fn unreadable_decisions_and_keys_are_errors() {
+        let tree = Tree::from_text("/etc/pve/local -> nodes/a\n/dev/null = x\n");
+        let root = tree.root();
+        let machine = MachineId([3; 16]);
+        assert_eq!(admitted_key(&root, machine).unwrap(), None);
+
+        admitted_key(&root.hiding(ENROL_KEYS_DIR), machine).unwrap_err();
+        read(&root.hiding(ENROL_SERVERS_DIR)).unwrap_err();
     }
 
     #[test]

@@ -77,7 +77,7 @@ impl Step for SaveSettingsStep {
     }
 
     fn check(&self, system: &System) -> Result<StepFinding> {
-        if system.root.exists(CARRY_OVER_FILE) {
+        if system.root.try_exists(CARRY_OVER_FILE)? {
             return Ok(StepFinding::done());
         }
         if !system.root.exists(LOCAL_NODE_LINK) {
@@ -103,7 +103,7 @@ impl Step for SaveSettingsStep {
     fn apply(&self, system: &System) -> Result<Vec<String>> {
         let read = |name: &str| {
             let path = pmxcfs::path(name);
-            if system.root.exists(&path) {
+            if system.root.try_exists(&path)? {
                 system.root.read_text(&path).map(Some)
             } else {
                 Ok(None)
@@ -267,7 +267,7 @@ impl Step for ReplaceDatabaseStep {
             format!("rename {DATABASE_FILE} to {OLD_DATABASE}"),
             format!("make {DATABASE_FILE} with what was kept"),
         ];
-        let done = system.root.exists(DATABASE_REPLACED_MARKER);
+        let done = system.root.try_exists(DATABASE_REPLACED_MARKER)?;
         Ok(StepFinding {
             todo: if done { Vec::new() } else { sentences.into() },
             warnings: Vec::new(),
@@ -293,9 +293,9 @@ impl Step for ReplaceDatabaseStep {
 
         // SQLite's WAL and shared-memory files belong to the old database, and must be renamed
         // first.
-        if !root.exists(OLD_DATABASE) {
+        if !root.try_exists(OLD_DATABASE)? {
             for suffix in ["-wal", "-shm", ""] {
-                if root.exists(&format!("{DATABASE_FILE}{suffix}")) {
+                if root.try_exists(&format!("{DATABASE_FILE}{suffix}"))? {
                     files::rename(
                         &root.path(&format!("{DATABASE_FILE}{suffix}")),
                         &root.path(&format!("{OLD_DATABASE}{suffix}")),

@@ -44,7 +44,7 @@ fn delete_surplus(manager: &FailoverManager, system: &System) -> Result<()> {
     for term in surplus_terms {
         let directory = history::set_aside_dir(term);
         let lost_list = follow::lost_changes_file(term);
-        if root.exists(&lost_list) {
+        if root.try_exists(&lost_list)? {
             notify_of_deletion(manager, system, &directory, &lost_list);
         }
         log::debug!("cleanup: {directory} is deleted");

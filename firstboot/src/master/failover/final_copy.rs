@@ -91,7 +91,7 @@ fn fetch_final_metadata(
 
     // All files belong to one history, so a power cut between two renames does no harm.
     manager.replace_metadata_files(system, |root| {
-        for name in root.list_dir(history::INCOMING_DIR) {
+        for name in root.try_list_dir(history::INCOMING_DIR)? {
             files::set_owner(&incoming.join(&name), daemon_account(root)?)?;
             files::rename(&incoming.join(&name), &history::data_path(root, &name))?;
         }

@@ -17,11 +17,11 @@ use cias_site::Site;
 /// Records whether this node's `site` file opts out. Needs quorum.
 pub(crate) fn publish(root: &Sysroot, site: &Site, own_name: &str) -> Result<()> {
     let has_opted_out = !site.guests.restarts_elsewhere() || !site.master.wants_watchdog();
-    if has_opted_out == is_recorded(root, own_name) {
+    if has_opted_out == root.exists(&record_file(own_name)) {
         return Ok(());
     }
 
-    let file = root.path(&format!("{NO_TAKEOVER_DIR}/{own_name}"));
+    let file = root.path(&record_file(own_name));
     if has_opted_out {
         cias_platform::pmxcfs::write_shared(&file, "")
     } else {
@@ -34,7 +34,10 @@ pub(crate) struct OptedOutNodes(BTreeSet<String>);
 
 impl OptedOutNodes {
     pub(crate) fn read(root: &Sysroot, members: &Members) -> Self {
-        let names = members.nodes.keys().filter(|name| is_recorded(root, name));
+        let names = members
+            .nodes
+            .keys()
+            .filter(|name| may_have_opted_out(root, name));
         Self(names.cloned().collect())
     }
 
@@ -43,6 +46,26 @@ impl OptedOutNodes {
     }
 }
 
-fn is_recorded(root: &Sysroot, node: &str) -> bool {
-    root.exists(&format!("{NO_TAKEOVER_DIR}/{node}"))
+/// An unreadable record counts, because that node may still be running its guests.
+fn may_have_opted_out(root: &Sysroot, node: &str) -> bool {
+    root.try_exists(&record_file(node)).unwrap_or(true)
+}
+
+fn record_file(node: &str) -> String {
+    format!("{NO_TAKEOVER_DIR}/{node}")
+}
+
+#[cfg(test)]
+mod tests {
+    use cias_host::testing::Tree;
+
+    use super::*;
+
+    #[test]
+    fn an_unreadable_record_counts_as_opting_out() {
+        let tree = Tree::from_text("/etc/pve/local -> nodes/a\n/dev/null = x\n");
+        let root = tree.root();
+        assert!(!may_have_opted_out(&root, "b"));
+        assert!(may_have_opted_out(&root.hiding(NO_TAKEOVER_DIR), "b"));
+    }
 }

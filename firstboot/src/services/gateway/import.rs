@@ -156,7 +156,7 @@ impl ImportGateway {
         let disks = format!("{LOCAL_IMAGES_DIR}/{GATEWAY_VM_ID}");
         if SetupRecord::read(root)?.is_importing {
             files::remove_dir_all(&root.path(&disks))?;
-        } else if root.list_dir(&disks).is_empty() {
+        } else if root.try_list_dir(&disks)?.is_empty() {
             SetupRecord::update(root, |record| record.is_importing = true)?;
         }
 
