@@ -12,12 +12,13 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::mpsc::{self, RecvTimeoutError};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 pub use locks::LOCK_LIFETIME;
 use locks::LockTimers;
-use message::{ChangeId, Snapshot};
+use message::{ChangeId, Envelope, GroupReply, GroupRequest, Snapshot};
 use nix::errno::Errno;
 use view::{MembershipSource, MembershipView};
 
@@ -26,7 +27,7 @@ use crate::clusterconf::ClusterConf;
 use crate::db::{FileTree, Operation, WriteStamp, store};
 use crate::platform::Platform;
 use crate::pve9::ha;
-use crate::wire::ChannelKey;
+use crate::wire::{self, ChannelKey};
 
 /// How long a change waits for a leader before it fails.
 const SUBMIT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -312,14 +313,34 @@ impl ReplicationGroup {
         drop(self.changed.wait_timeout(state, limit));
     }
 
+    /// `None` if the change must be sent again. As in the real pmxcfs, it waits for a dead member
+    /// only until that has left the view.
     fn submit_to_leader(&self, address: SocketAddr, id: ChangeId, op: &Operation) -> Option<i32> {
-        match self.call_member(
-            address,
-            message::GroupRequest::Submit(id, op.clone()),
-            SUBMIT_TIMEOUT,
-        ) {
-            Ok(message::GroupReply::Done(errno)) => Some(errno),
-            _ => None,
+        let secret = self.secret.clone()?;
+        let request = Envelope {
+            from: self.lock().view.me,
+            body: GroupRequest::Submit(id, op.clone()),
+        };
+        let (sender, reply) = mpsc::channel();
+        std::thread::spawn(move || {
+            sender
+                .send(wire::call(address, &secret, &request, SUBMIT_TIMEOUT))
+                .is_ok()
+        });
+
+        let is_member = || {
+            self.lock()
+                .view
+                .members
+                .values()
+                .any(|member| *member == address)
+        };
+        loop {
+            match reply.recv_timeout(Duration::from_millis(100)) {
+                Ok(Ok(GroupReply::Done(errno))) => return Some(errno),
+                Err(RecvTimeoutError::Timeout) if is_member() => {}
+                _ => return None,
+            }
         }
     }
 
@@ -362,5 +383,47 @@ impl ReplicationGroup {
         if platform == Platform::Pve9 && !copy.is_empty() && state.tree.writer == state.view.me {
             crate::pve9::membership::reload_corosync_soon();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{ErrorKind, Read};
+    use std::net::TcpListener;
+
+    use super::*;
+
+    #[test]
+    fn a_change_does_not_wait_for_a_leader_that_has_left_the_view() {
+        let config = GroupConfig {
+            database: PathBuf::new(),
+            cluster_conf: PathBuf::new(),
+            lock_lifetime: LOCK_LIFETIME,
+        };
+        let group = ReplicationGroup::new(
+            config,
+            FileTree::default(),
+            Some(ChannelKey::new(vec![1], "test")),
+        );
+        let leader = TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = leader.local_addr().unwrap();
+        group.lock().view.members.insert(1, address);
+
+        let sender = Arc::clone(&group);
+        let change = std::thread::spawn(move || {
+            sender.submit_to_leader(
+                address,
+                ChangeId { run: 0, count: 0 },
+                &Operation::Unlock("x".into()),
+            )
+        });
+        let (mut connection, _) = leader.accept().unwrap();
+        group.lock().view.members.clear();
+        assert_eq!(change.join().unwrap(), None);
+
+        // After a time-out, the connection would be closed.
+        connection.set_nonblocking(true).unwrap();
+        let error = connection.read_to_end(&mut Vec::new()).unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::WouldBlock);
     }
 }
