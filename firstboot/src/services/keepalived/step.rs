@@ -129,6 +129,10 @@ impl CurrentSetup {
         let mut actions = Vec::new();
 
         let Some(wanted) = wanted else {
+            // The administrator uses keepalived for something else.
+            if self.config.is_some() && !is_ours {
+                return actions;
+            }
             if self.state != KeepalivedState::Stopped {
                 actions.push(Action::Stop);
             }

@@ -164,6 +164,14 @@ fn with_priority_0_it_neither_runs_nor_starts_at_boot_and_comes_back_with_anothe
 }
 
 #[test]
+fn with_priority_0_the_administrators_own_keepalived_runs_on() {
+    let tree = installed();
+    commands_run(&tree, PRIORITY_50);
+    fs::write(tree.root().path(KEEPALIVED_CONF), "vrrp_instance X {\n}\n").unwrap();
+    assert_eq!(commands_run(&tree, "[role]\npriority = 0\n"), [""; 0]);
+}
+
+#[test]
 fn a_foreign_configuration_is_kept_as_a_backup() {
     let tree = installed();
     set_running(&tree.root(), true);
