@@ -194,3 +194,26 @@ fn the_administrators_file_system_is_a_data_disk_only_while_it_is_handed_over() 
     assert_eq!(states(&machine), ["data", "unused"]);
     assert!(point.join("FF/chunk_1").exists());
 }
+
+#[test]
+fn a_node_that_has_missed_site_apply_formats_nothing_by_its_old_file() {
+    needs_root!();
+    let mut machine = running_node();
+    machine.add("edb", GIB, |file| put_signature(file, "xfs"));
+    let before = machine.fingerprint("edb");
+    let identity =
+        serde_json::json!({"address": "10.254.1.1", "name": "a", "fqdn": "a.example.com"});
+    let journal = serde_json::json!({"schema": 1, "place": identity, "role": "node", "stages": []});
+    put(
+        &machine.root().join("var/lib/cias/journal.json"),
+        journal.to_string(),
+    );
+    put(
+        &machine.root().join("etc/pve/nodes/a/cias-missed-site-file"),
+        "",
+    );
+
+    boot(&machine, &site(false));
+
+    assert_eq!(machine.fingerprint("edb"), before);
+}

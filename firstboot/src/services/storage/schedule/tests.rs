@@ -147,3 +147,9 @@ fn a_persons_job_for_other_guests_is_not_ours() {
         );
     }
 }
+
+#[test]
+fn vm_100_keeps_its_job_while_the_administrators_job_leaves_it_out() {
+    let text = format!("{GATEWAY}{}", GUESTS.replace("a_mfs", "nas"));
+    assert_eq!(updated(&text, Some(WITH_VM), NO_GATEWAY), text);
+}
