@@ -25,7 +25,7 @@ use super::storage::CertificateSnapshot;
 use crate::schema::{AcmeSection, RouterConfig, TlsMode};
 use crate::store::ROUTER_TOML;
 use crate::version_store::VersionId;
-use crate::{appliance, load, names};
+use crate::{appliance, load, lock, names};
 
 /// How often a result is offered to a Master that is unreachable or has no quorum.
 const STORE_RETRY_INTERVAL: Duration = Duration::from_secs(5);
@@ -100,7 +100,13 @@ impl AcmeService {
         let Some(goal) = &self.goal else {
             return Ok(());
         };
-        CertificateClient::new(root)?.refresh(&mut self.snapshot, None)?;
+
+        // An adoption activates the Master's version before it stores the key. In between, this VM
+        // would take its own empty set for the site's, and order every certificate again.
+        let adoption_lock = lock(root, "apply")?;
+        let client = CertificateClient::new(root)?;
+        drop(adoption_lock);
+        client.refresh(&mut self.snapshot, None)?;
 
         let set = &self.snapshot.set;
         let directory = &goal.settings.directory;
