@@ -13,6 +13,7 @@ use cias_host::failpoint;
 use cias_host::runner::{Command, Output, Runner};
 use cias_host::system::{Sysroot, System};
 use cias_host::testing::Tree;
+use cias_host::testing::cluster::join;
 use cias_platform::guests::GuestKind::Lxc;
 use cias_platform::guests::config;
 use cias_platform::programs::Pve9Fake;
@@ -143,6 +144,7 @@ impl Cluster {
             clock: Pve9Fake::default(),
         };
         let root = cluster.root();
+        join(cluster.tree.path(), "b", 1, &[("a", 1), ("b", 1)]);
         mark_as_pve9(&root);
         put(
             &root,
