@@ -126,16 +126,21 @@ pub(crate) fn check_moosefs(
             .assert_output(&listens, if index == 0 { "1" } else { "0" })?;
     }
 
-    // The page finds the metadata server without being told its name.
-    let page = master.run(&format!(
-        "wget -qO- 'http://127.0.0.1:{WEB_VIEW_PORT}/mfs.cgi?sections=CS'"
-    ))?;
-    for address in addresses {
-        ensure!(
-            page.contains(address),
-            "the web view does not list the chunkserver {address}:\n{page}"
-        );
-    }
+    // The page finds the metadata server without being told its name. Like `mfscli` it waits only a
+    // second for each answer, which an emulated server may miss.
+    let fetch = format!("wget -qO- 'http://127.0.0.1:{WEB_VIEW_PORT}/mfs.cgi?sections=CS'");
+    guest::wait_until_all(
+        guests,
+        "web view with all chunkservers",
+        BOOT_TIMEOUT,
+        |_| {
+            let page = master.run(&fetch)?;
+            Ok(addresses
+                .iter()
+                .all(|address| page.contains(address))
+                .then_some(()))
+        },
+    )?;
 
     master.assert_output("mfsgetsclass /mnt/mfs", &format!("/mnt/mfs: {copies}CP"))?;
     // The trash time that `cias-builder init` writes: an hour.
