@@ -177,6 +177,25 @@ fn an_older_site_formats_a_later_disk_and_mails_once_no_guest_can_name_it() {
 }
 
 #[test]
+fn a_damaged_record_of_former_storages_spares_idle_disks_and_stops_nothing_else() {
+    needs_root!();
+    let mut machine = running_node();
+    machine.add("edb", GIB, |file| put_signature(file, "xfs"));
+    let before = machine.fingerprint("edb");
+    put(&machine.root().join("var/lib/cias/kept.json"), "torn");
+    machine.unmount_all();
+
+    let (_, warnings) = boot(&machine, &site(false));
+    assert!(warnings[0].contains("kept.json"), "{warnings:?}");
+    assert!(warnings[0].ends_with("run `cias disk add /dev/edb`"));
+    assert_eq!(disk(&machine, "eda").mounts, ["/data/disk1"]);
+    assert_eq!(machine.fingerprint("edb"), before);
+
+    add(&machine, "/dev/edb", true).unwrap();
+    assert_eq!(disk(&machine, "edb").mounts, ["/data/disk2"]);
+}
+
+#[test]
 fn a_removed_disk_keeps_its_files_and_stays_out_until_it_is_added() {
     needs_root!();
     let machine = running_node();

@@ -20,12 +20,26 @@ pub(super) fn claimed_disks(root: &Sysroot, disks: &[Disk]) -> Result<BTreeMap<P
 
 /// The same for the storages that this server had before `cias setup`. A join replaces those by the
 /// cluster's, although their data are still there.
-pub(super) fn claimed_before_adoption(
-    root: &Sysroot,
-    disks: &[Disk],
-) -> Result<BTreeMap<PathBuf, String>> {
-    if disks.iter().all(Disk::in_use) || !root.try_exists(CARRY_OVER_FILE)? {
-        return Ok(BTreeMap::new());
+pub(super) fn claimed_before_adoption(root: &Sysroot, disks: &[Disk]) -> BTreeMap<PathBuf, String> {
+    let error = match read_former_claims(root) {
+        Ok(claims) => return match_claims(root, &claims, disks),
+        Err(error) => error,
+    };
+
+    let refuse = |disk: &Disk| {
+        let reason = format!(
+            "a storage from before `cias setup` may name it ({error:#}); if none does, run \
+             `cias disk add {}`",
+            disk.path.display()
+        );
+        (disk.path.clone(), reason)
+    };
+    disks.iter().map(refuse).collect()
+}
+
+fn read_former_claims(root: &Sysroot) -> Result<Vec<DiskClaim>> {
+    if !root.try_exists(CARRY_OVER_FILE)? {
+        return Ok(Vec::new());
     }
 
     let config = read_carried_over(root)?.files.remove("storage.cfg");
@@ -33,7 +47,7 @@ pub(super) fn claimed_before_adoption(
     for claim in &mut claims {
         claim.owner.push_str(" from before `cias setup`");
     }
-    Ok(match_claims(root, &claims, disks))
+    Ok(claims)
 }
 
 fn match_claims(root: &Sysroot, claims: &[DiskClaim], disks: &[Disk]) -> BTreeMap<PathBuf, String> {

@@ -175,7 +175,7 @@ impl DataDisks {
             disks.iter().any(Disk::is_blank_or_wiped) && is_first_setup(&system.root)?;
         // The administrator cannot delete a former storage, so that must not stop `cias disk add`.
         if wipe.is_none() {
-            policy.claimed = claims::claimed_before_adoption(&system.root, &disks)?;
+            policy.claimed = claims::claimed_before_adoption(&system.root, &disks);
         }
         policy.claimed.extend(read_claims(&system.root, &disks)?);
 

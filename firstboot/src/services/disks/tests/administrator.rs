@@ -77,18 +77,15 @@ fn a_storage_from_before_the_adoption_still_names_its_disk() {
     };
     let disks = [disk("sdb", 8), in_group];
     let claimed = || claims::claimed_before_adoption(&root, &disks);
-    assert!(claimed().unwrap().is_empty());
+    assert!(claimed().is_empty());
 
     let file = root.path("/var/lib/cias/kept.json");
     put(
         &file,
         r#"{"files": {"storage.cfg": "lvm: x\n\tvgname tank\n"}, "keys": ""}"#,
     );
-    let spared: Vec<_> = claimed().unwrap().into_keys().collect();
+    let spared: Vec<_> = claimed().into_keys().collect();
     assert_eq!(spared, [disks[1].path.as_path()]);
-
-    put(&file, "torn");
-    claimed().unwrap_err();
 }
 
 #[test]
