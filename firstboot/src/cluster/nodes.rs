@@ -14,7 +14,7 @@ use cias_platform::cluster::members::Members;
 use cias_platform::pmxcfs::{self, LOCAL_NODE_LINK};
 use serde::{Deserialize, Serialize};
 
-use super::{last_cluster, ledger_store, mismatch};
+use super::{last_cluster, ledger_store, mismatch, peers};
 
 /// How often a node publishes its status. Kept rare, because each write goes to all nodes.
 pub(crate) const PUBLISH_INTERVAL: Duration = Duration::from_mins(5);
@@ -43,6 +43,7 @@ pub struct NodeRow {
     #[serde(rename = "place")]
     pub(crate) ledger_state: &'static str,
     pub online: bool,
+    pub(crate) in_maintenance: bool,
     /// The version of the node's program, if it has published one.
     pub version: Option<String>,
     /// When the node last published its status, in Unix time.
@@ -64,6 +65,14 @@ impl NodeRow {
         } else {
             self.ledger_state
         }
+    }
+
+    fn note(&self) -> String {
+        let mut notes = Vec::from_iter(self.package_mismatch);
+        if self.in_maintenance {
+            notes.push("in maintenance");
+        }
+        notes.join("; ")
     }
 }
 
@@ -101,7 +110,7 @@ pub fn read(root: &Sysroot) -> Result<Vec<NodeRow>> {
         let published = root
             .read_trimmed(&pmxcfs::cias::node_status(name))
             .and_then(|text| serde_json::from_str::<PublishedStatus>(&text).ok());
-        let online = entry.state == LedgerState::Member && members.is_online(name);
+        let is_member = entry.state == LedgerState::Member;
         NodeRow {
             machine: entry.machine,
             name: name.clone(),
@@ -110,7 +119,8 @@ pub fn read(root: &Sysroot) -> Result<Vec<NodeRow>> {
                 .map_or_else(|| "node".to_owned(), |published| published.role.clone()),
             address: entry.identity.address,
             ledger_state: entry.state.name(),
-            online,
+            online: is_member && members.is_online(name),
+            in_maintenance: is_member && root.exists(&peers::maintenance_marker(name)),
             version: published
                 .as_ref()
                 .map(|published| published.version.clone()),
@@ -151,10 +161,8 @@ pub(crate) fn table(rows: &[NodeRow], is_verbose: bool, now: u64) -> Vec<String>
         });
         add_column("MACHINE ID", &|row| row.machine.to_string());
     }
-    if rows.iter().any(|row| row.package_mismatch.is_some()) {
-        add_column("NOTE", &|row| {
-            row.package_mismatch.unwrap_or_default().to_owned()
-        });
+    if rows.iter().any(|row| !row.note().is_empty()) {
+        add_column("NOTE", &NodeRow::note);
     }
     lines
         .iter()

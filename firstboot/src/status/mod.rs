@@ -29,6 +29,7 @@ use crate::services::inventory::wan::{self, WanUrl};
 use crate::services::moosefs::diskless::{DISKLESS_WARNING, is_diskless};
 use crate::state::journal::{self, JournalState, StageRecord, WorkProgress};
 use crate::state::slow_step::SlowStep;
+use crate::state::update::UpdateRecord;
 use crate::state::waits::WaitRecord;
 use crate::state::{agent, nic_record, runtime};
 
@@ -74,6 +75,8 @@ pub struct NodeStatus {
     pub votes: Option<ElectionStatus>,
     /// Whether `cias maintenance on --site` has suspended failover.
     pub site_maintenance: bool,
+    /// Why an unfinished `cias update` needs the administrator.
+    pub(crate) update_problem: Option<String>,
     /// The results of this node's probes; `None` while it has no fresh ones.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) health: Option<Vec<ProbeResult>>,
@@ -185,6 +188,12 @@ impl NodeStatus {
             Ok(nodes) => (nodes, None),
             Err(error) => (Vec::new(), Some(format!("{error:#}"))),
         };
+        // Whoever cannot list the nodes cannot read the update's record either.
+        let update_problem = if nodes.is_empty() {
+            None
+        } else {
+            read_update_problem(root)
+        };
         let votes = ElectionStatus::read(root);
         let active_votes = votes.as_ref().filter(|votes| votes.active);
         if let Some(votes) = active_votes {
@@ -208,6 +217,7 @@ impl NodeStatus {
             agent,
             votes,
             site_maintenance: site_maintenance::is_active(root),
+            update_problem,
             health: health::read_fresh(root).ok().map(|health| health.results),
             vip,
             error: status.error.clone().or(waiting_for),
@@ -262,6 +272,7 @@ impl NodeStatus {
             vip: None,
             votes: None,
             site_maintenance: false,
+            update_problem: None,
             health: None,
             agent: None,
             nodes: Vec::new(),
@@ -322,6 +333,13 @@ impl VipStatus {
             is_held_here,
             objection,
         })
+    }
+}
+
+fn read_update_problem(root: &Sysroot) -> Option<String> {
+    match UpdateRecord::read(root) {
+        Ok(record) => Some(format!("{}; `cias update` resumes it", record?.problem()?)),
+        Err(error) => Some(format!("the state of the update is unknown: {error:#}")),
     }
 }
 

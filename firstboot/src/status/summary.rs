@@ -69,6 +69,8 @@ impl StatusSummary {
             Self::new(Level::Warning, nodes)
         } else if status.site_maintenance {
             Self::new(Level::Warning, format!("failover is suspended; {nodes}"))
+        } else if status.update_problem.is_some() {
+            Self::new(Level::Warning, format!("an update is unfinished; {nodes}"))
         } else if health.needs_attention() || has_warnings(status) {
             Self::new(Level::Warning, format!("{nodes}; see the problems below"))
         } else if members == 0 {
@@ -78,6 +80,9 @@ impl StatusSummary {
                 Level::Off,
                 format!("{nodes}, but the health checks have no recent results"),
             )
+        } else if let Some(row) = status.nodes.iter().find(|row| row.in_maintenance) {
+            let name = &row.name;
+            Self::new(Level::Busy, format!("{name} is in maintenance; {nodes}"))
         } else if health == PromiseState::Pending {
             Self::new(
                 Level::Busy,

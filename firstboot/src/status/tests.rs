@@ -269,7 +269,13 @@ const NODE_IDS: [MachineId; 3] = [MachineId([0; 16]), MachineId([1; 16]), Machin
 /// The status on the Master `a` after a `change` of its view. pmxcfs counts `a`, `b` and `c` as
 /// online, and the last status that `c` has published says that it is the Master.
 fn status_of_three(change: impl FnOnce(&mut ElectorView)) -> NodeStatus {
-    let tree = cias_host::testing::Tree::from_text("/run/cias/\n/etc/pve/nodes/c/\n");
+    status_of_three_with("", change)
+}
+
+/// The same with further `files`, in the notation of `Tree::from_text`.
+fn status_of_three_with(files: &str, change: impl FnOnce(&mut ElectorView)) -> NodeStatus {
+    let tree =
+        cias_host::testing::Tree::from_text(&format!("/run/cias/\n/etc/pve/nodes/c/\n{files}"));
     cias_host::testing::cluster::join(tree.path(), "a", 1, &[("a", 1), ("b", 1), ("c", 1)]);
     let root = tree.root();
     nodes::publish_status(&root, "c", true).unwrap();
@@ -411,5 +417,31 @@ fn the_verdict_is_ok_only_if_nothing_is_wrong_or_unknown() {
                 problems: vec![Problem::new(state, "space", "a disk is full")],
             }]);
         });
+    }
+}
+
+#[test]
+fn a_node_in_maintenance_is_named() {
+    let marker = crate::cluster::peers::maintenance_marker("b");
+    let text = status_of_three_with(&format!("{marker} = x\n"), |_| ()).to_text(false);
+    assert!(text.starts_with("BUSY: b is in maintenance; "), "{text}");
+    assert!(text.contains("  in maintenance\nc "), "{text}");
+}
+
+#[test]
+fn an_update_that_has_stopped_or_whose_record_is_damaged_is_a_warning() {
+    let stopped = UpdateRecord {
+        failure: Some("apt has failed".into()),
+        ..UpdateRecord::default()
+    };
+    let stopped = serde_json::to_string(&stopped).unwrap();
+    let file = cias_platform::pmxcfs::cias::UNFINISHED_UPDATE;
+    for (record, detail) in [(stopped.as_str(), "apt has failed"), ("torn", file)] {
+        let text = status_of_three_with(&format!("{file} = {record}\n"), |_| ()).to_text(false);
+        assert!(
+            text.starts_with("WARNING: an update is unfinished"),
+            "{text}"
+        );
+        assert!(text.contains(detail), "{text}");
     }
 }

@@ -54,6 +54,7 @@ impl NodeStatus {
         lines.extend(health::status_lines(
             self.health.as_deref().unwrap_or_default(),
         ));
+        lines.extend(self.update_problem.clone());
         if self.site_maintenance {
             lines.push(
                 "the site is in maintenance: no guest is taken over until `cias maintenance off --site`".to_owned(),

@@ -81,6 +81,7 @@ fn stop_at_broken_package(rack: &Rack, traces: &GuestTraces) -> Result<()> {
         rack.servers[index].run(&has_version(1))?;
     }
     rack.servers[2].run_expecting("cias doctor --patient", 1, &[&stopped])?;
+    rack.servers[2].run_expecting("cias status", 0, &[&stopped, "in maintenance"])?;
     Ok(())
 }
 
