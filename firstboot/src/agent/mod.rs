@@ -215,7 +215,7 @@ fn build_agent(options: &AgentOptions) -> Result<main_loop::Agent<'_>> {
         vip: vip::VipState {
             address: site.network.vip,
             arrival: vip::VipArrival::default(),
-            outage: vip::ServerOutage::default(),
+            outage: vip::MetadataServerOutage::default(),
             vrrp_listener: vrrp::VrrpListener::start(&site)?,
             resuming: None,
         },

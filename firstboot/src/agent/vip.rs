@@ -20,7 +20,7 @@ use crate::status::{NodeStatus, OverallState};
 pub(crate) struct VipState {
     pub(crate) address: Ipv4Addr,
     pub(crate) arrival: VipArrival,
-    pub(crate) outage: ServerOutage,
+    pub(crate) outage: MetadataServerOutage,
     /// Listens for another site whose VRRP could take the VIP away from every node of this one.
     pub(crate) vrrp_listener: VrrpListener,
     /// The thread that resumes the metadata server.
@@ -64,12 +64,12 @@ impl VipState {
 /// Paces the restarts of a metadata server that is down. The first delay leaves the supervisor time
 /// to repair it in the usual way.
 #[derive(Debug, Default)]
-pub(crate) struct ServerOutage {
+pub(crate) struct MetadataServerOutage {
     restart_at: Option<Duration>,
     backoff: Backoff,
 }
 
-impl ServerOutage {
+impl MetadataServerOutage {
     /// Whether to restart the server now.
     fn take_due_restart(&mut self, is_down: bool, now: Duration) -> bool {
         if !is_down {
@@ -139,7 +139,7 @@ mod tests {
 
     #[test]
     fn a_server_that_stays_down_is_restarted_after_growing_delays() {
-        let mut outage = ServerOutage::default();
+        let mut outage = MetadataServerOutage::default();
         let restarts: Vec<u64> = (0..300)
             .filter(|second| outage.take_due_restart(*second != 249, Duration::from_secs(*second)))
             .collect();

@@ -63,7 +63,7 @@ fn scenario_cost(name: &str) -> (JobSize, u32) {
         | "maintenance"
         | "maintenance-last-copy"
         | "join-cut"
-        | "first-server-ends"
+        | "metadata-server-dies"
         | "leave-cut"
         | "nemesis"
         | "rebuild-cut"

@@ -27,10 +27,10 @@ pub(crate) const ALL: &[Scenario] = &[
         run: join_cut,
     },
     Scenario {
-        name: "first-server-ends",
+        name: "metadata-server-dies",
         description: "the founder's metadata server ends while `cias run` waits for it, and again as voting begins, and the cluster still forms",
         image: ImageVariant::Services,
-        run: first_server_ends,
+        run: metadata_server_dies,
     },
     Scenario {
         name: "mixed-platforms",
@@ -180,12 +180,12 @@ fn lose_session_of_join(rack: &mut Rack) -> Result<()> {
     rack.wait_for_mail(&[&format!("{name} has joined")])
 }
 
-fn first_server_ends(lab: &Lab) -> Result<()> {
+fn metadata_server_dies(lab: &Lab) -> Result<()> {
     const IS_MOUNT_AWAITED: &str = "grep -q 'request_wait_answer\\|fuse' /proc/$run/task/*/wchan \
                                     || pgrep -P $run ^mfsget";
 
     let net = LabNetwork::new()?;
-    let mut rack = Rack::new(lab, &net, "first-server-ends")?;
+    let mut rack = Rack::new(lab, &net, "metadata-server-dies")?;
     rack.grow_to(1)?;
 
     for signal in ["TERM", "KILL"] {

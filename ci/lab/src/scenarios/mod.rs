@@ -66,7 +66,7 @@ pub fn all() -> impl Iterator<Item = &'static Scenario> {
 const ON_BOTH_PLATFORMS: &[&str] = &[
     "cluster-forms",
     "join-cut",
-    "first-server-ends",
+    "metadata-server-dies",
     "founder-reinstalled",
     "mixed-platforms",
     "without-moosefs",
