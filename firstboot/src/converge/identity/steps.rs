@@ -57,7 +57,9 @@ impl Step for WriteFileStep {
 
     fn check(&self, system: &System) -> Result<StepFinding> {
         let mode = wanted_mode(&system.root, &self.path);
-        let same = files::has_content(&system.root.path(&self.path), &self.content, mode);
+        let file = system.root.path(&self.path);
+        let found = std::fs::read(&file).unwrap_or_default();
+        let same = files::has_content(&file, with_header_of(&found, &self.content), mode);
         Ok(if same {
             StepFinding::done()
         } else {
@@ -72,6 +74,25 @@ impl Step for WriteFileStep {
 }
 
 pub(super) const GENERATED_HEADER: &[u8] = b"# Written by cias-firstboot";
+
+/// `wanted` with the header that `found` has, if both have ours. Releases word the header
+/// differently, which does not make a file outdated.
+fn with_header_of(found: &[u8], wanted: &[u8]) -> Vec<u8> {
+    match (split_header(found), split_header(wanted)) {
+        (Some((header, _)), Some((_, body))) => [header, body].concat(),
+        _ => wanted.to_vec(),
+    }
+}
+
+/// The opening comment of a file that we wrote, and the rest.
+fn split_header(content: &[u8]) -> Option<(&[u8], &[u8])> {
+    if !content.starts_with(GENERATED_HEADER) {
+        return None;
+    }
+    let lines = content.split_inclusive(|byte| *byte == b'\n');
+    let comments = lines.take_while(|line| line.starts_with(b"#") && line.ends_with(b"\n"));
+    Some(content.split_at(comments.map(<[u8]>::len).sum()))
+}
 
 /// Writes a file. If it is one of [`FULLY_GENERATED_FILES`], the old one is kept beside it: as
 /// `.last` if we wrote it and an administrator may have changed it, otherwise as `.before`.
@@ -222,6 +243,25 @@ mod tests {
         assert_eq!(step.check(&system).unwrap().todo, ["write /etc/hostname"]);
         step.apply(&system).unwrap();
         assert_eq!(step.check(&system).unwrap(), StepFinding::done());
+    }
+
+    #[test]
+    fn another_wording_of_our_header_does_not_make_a_file_outdated() {
+        let tree = Tree::from_text("/etc/network/\n");
+        let fake = Fake::default();
+        let system = fake.on(tree.root());
+        let wanted = b"# Written by cias-firstboot today.\nauto lo\n";
+        let step = WriteFileStep::new(INTERFACES_FILE, wanted.into());
+        for (found, is_current) in [
+            ("# Written by cias-firstboot\n# long ago.\nauto lo\n", true),
+            ("# Written by cias-firstboot\n#auto lo\n", false),
+            ("# Written by cias-firstboot auto lo\n", false),
+            ("# Written by hand.\nauto lo\n", false),
+        ] {
+            files::write(&system.root.path(INTERFACES_FILE), found, 0o644).unwrap();
+            let todo = step.check(&system).unwrap().todo;
+            assert_eq!(todo.is_empty(), is_current, "{found}");
+        }
     }
 
     #[test]
