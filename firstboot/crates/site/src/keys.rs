@@ -20,8 +20,7 @@ const MIN_RSA_MODULUS_BYTES: usize = 384;
 const WANTED_KEY: &str = "an `ecdsa-sha2-nistp256` or `ssh-rsa` (3072 bits or more) public key \
                           (no ed25519, so that the secrets suit both platforms)";
 const WANTED_LOGIN_KEY: &str = "an `ssh-ed25519` (Proxmox VE 9 only), `ecdsa-sha2-nistp256` or `ssh-rsa` (3072 bits or more) public key";
-const WANTED_WHOLE_KEY: &str =
-    "the whole key, as it stands in its .pub file: a part of this one is missing";
+const WANTED_WHOLE_KEY: &str = "a complete key: copy the whole line from its .pub file";
 
 /// The types of ed25519 keys, each with its number of fields. The second lives on a security key.
 const ED25519_KEY_TYPES: [(&str, usize); 2] =
@@ -202,8 +201,8 @@ mod tests {
         assert_eq!(login_key(&format!("{key}\n")).as_deref(), Ok(key));
         assert!(public_key(key).is_err());
         for (text, wanted) in [
-            (key[..key.len() - 4].to_owned(), "a part of this one"),
-            ("ssh-ed25519".to_owned(), "a part of this one"),
+            (key[..key.len() - 4].to_owned(), "a complete key"),
+            ("ssh-ed25519".to_owned(), "a complete key"),
             (format!("{key}\n{key}"), "one key in each string"),
             (format!("no-pty {key}"), "public key"),
         ] {
@@ -224,15 +223,12 @@ mod tests {
                 format!("{kind} {}\n{}", &material[..middle], &material[middle..]),
                 "on one line",
             ),
-            (
-                format!("{kind} {}", &material[..middle]),
-                "a part of this one is missing",
-            ),
+            (format!("{kind} {}", &material[..middle]), "a complete key"),
             (
                 format!("{kind} {}", &material[..middle / 4 * 4]),
-                "a part of this one is missing",
+                "a complete key",
             ),
-            (kind.to_owned(), "a part of this one is missing"),
+            (kind.to_owned(), "a complete key"),
             (
                 "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAA".to_owned(),
                 "no ed25519",

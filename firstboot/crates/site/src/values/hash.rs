@@ -79,11 +79,11 @@ fn hash_advice(text: &str) -> &'static str {
     let has_prefix = |text: &str| text.starts_with("$6$") || text.starts_with("$5$");
     let is_fragment = || text.len() >= MIN_FRAGMENT_LENGTH && text.chars().all(is_crypt_char);
     if text.contains(char::is_whitespace) && text.contains('$') {
-        "the hash alone: a blank or a line end stands in this one"
+        "a hash without spaces or line breaks"
     } else if text.split(':').nth(1).is_some_and(has_prefix) {
         "the hash alone, which is the second field of that line of /etc/shadow"
     } else if has_prefix(text) || is_fragment() {
-        "the whole hash, of which a part is missing here: a shell takes `$` for a variable, so put a hash in single quotes there"
+        "a complete hash: in a shell, put it in single quotes, or `$` begins a variable"
     } else {
         "a hash that begins with $6$ or $5$ (or $y$, for root on Proxmox VE 9): run `openssl passwd -6` on your workstation, or `mkpasswd -m sha-512`"
     }
@@ -113,17 +113,17 @@ mod tests {
         let hash = format!("$6$saltsalt${}", "a".repeat(86));
         let cut = &hash[..50];
         for (text, wanted) in [
-            (format!("{hash} "), "a blank"),
-            (format!("{hash}\n"), "a line end"),
-            (hash.replace("saltsalt$", "saltsalt$ "), "a blank"),
+            (format!("{hash} "), "without spaces"),
+            (format!("{hash}\n"), "line breaks"),
+            (hash.replace("saltsalt$", "saltsalt$ "), "without spaces"),
             (
                 format!("root:{hash}:19000:0:99999:7:::"),
                 "the second field",
             ),
-            (cut.to_owned(), "a part is missing"),
-            ("$6$saltsalt".to_owned(), "a part is missing"),
+            (cut.to_owned(), "a complete hash"),
+            ("$6$saltsalt".to_owned(), "a complete hash"),
             // What is left where a shell took `$6`, `$saltsalt` and `$aaa` for variables.
-            (format!("/{}", "a".repeat(40)), "a part is missing"),
+            (format!("/{}", "a".repeat(40)), "a complete hash"),
             ("my secret".to_owned(), "openssl passwd"),
             ("secret".to_owned(), "openssl passwd"),
             ("$y$j9T$abc$def".to_owned(), "openssl passwd"),
