@@ -52,9 +52,14 @@ pub(crate) struct GuideStep {
 
 impl GuideStep {
     /// Puts `name` in the place of `NODE`, and confirms with it.
-    pub(crate) fn for_node(mut self, name: &str) -> Self {
-        self.block.text = self.block.text.replace("NODE", name);
-        self.confirmed_with(name)
+    pub(crate) fn for_node(self, name: &str) -> Self {
+        self.replacing("NODE", name).confirmed_with(name)
+    }
+
+    /// Puts the reader's `own` value in the place of the guide's `example`.
+    pub(crate) fn replacing(mut self, example: &str, own: &str) -> Self {
+        self.block.text = self.block.text.replace(example, own);
+        self
     }
 
     pub(crate) fn confirmed_with(mut self, answer: &str) -> Self {

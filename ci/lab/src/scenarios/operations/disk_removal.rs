@@ -3,7 +3,7 @@
 use anyhow::Result;
 
 use crate::node_shell::set_copies_command;
-use crate::rack::Rack;
+use crate::rack::{Guide, Rack};
 
 const FILE: &str = "/mnt/mfs/a/single";
 
@@ -29,12 +29,16 @@ pub(crate) fn run(rack: &mut Rack) -> Result<()> {
     )?;
     server.run("grep ^/data/disk1 /etc/mfs/mfshdd.cfg")?;
 
-    rack.run_and_show(1, "cias disk remove /dev/xvdb --yes", &["is unmounted"])?;
+    let mut guide = Guide::open("replace-a-disk")?;
+    guide.step("disk remove")?.run(rack, 1, &["is unmounted"])?;
     rack.wait_on(1, "cias run && cias disk list | grep 'it was removed'")?;
     server.run("! grep /data/disk1 /proc/mounts /etc/fstab /etc/mfs/mfshdd.cfg")?;
     rack.servers[0].run(&format!("seq 9999 | cmp - {FILE}"))?;
     rack.servers[0].run_expecting("cias disk remove /data/disk1 --yes", 5, &["no other node"])?;
 
-    rack.wait_on(1, "cias disk add /dev/xvdb --yes")?;
-    rack.wait_on(1, "mfsfileinfo /mnt/mfs/a/kept | grep 'copy 2'")
+    let add = guide.step("disk add")?.replacing("/dev/sdb", "/dev/xvdb");
+    add.wait(rack, 1)?;
+    rack.wait_on(1, "mfsfileinfo /mnt/mfs/a/kept | grep 'copy 2'")?;
+    guide.step("doctor")?.wait(rack, 1)?;
+    guide.finish()
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 
 use super::assert_runs_on;
-use crate::rack::{GuestDisks, GuestTraces, NODE_NAMES, Rack};
+use crate::rack::{GuestDisks, GuestTraces, Guide, NODE_NAMES, Rack};
 use crate::wait;
 
 /// Each guest with its server.
@@ -106,7 +106,7 @@ fn resume_on_failed_node(rack: &Rack, traces: &GuestTraces) -> Result<()> {
     Ok(())
 }
 
-/// Runs the command on a server. It must end with `code`, and print `part`.
+/// Follows the guide's steps on a server. They must end with `code`, and print `part`.
 fn type_update(
     rack: &Rack,
     traces: &GuestTraces,
@@ -115,8 +115,9 @@ fn type_update(
     part: &str,
 ) -> Result<()> {
     let log = rack.directory().join(format!("{index}/update"));
+    let steps = Guide::open("update")?.step("cias update")?;
     let mut command = rack.servers[index]
-        .spawn("cias update --yes", File::create(&log)?)?
+        .spawn(&steps.command(), File::create(&log)?)?
         .context("the server is off")?;
     let status = observe_until(rack, traces, || Ok(command.try_wait()?))?;
 
