@@ -334,7 +334,7 @@ impl LabFactory {
         for program in [&program_args.builder, &program_args.firstboot] {
             if !program.exists() {
                 return Err(ErrorClass::MissingTool.error(format!(
-                    "found no {}, wanted the program under test: run `ci/test`, or build it and name it with an option",
+                    "{} is missing: run `ci/test`, or build it and name it with an option",
                     program.display()
                 )));
             }

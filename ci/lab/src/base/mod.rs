@@ -49,7 +49,7 @@ impl BaseOptions {
             return Ok(());
         }
         Err(ErrorClass::MissingTool.error(format!(
-            "found no {}, wanted the program of the cluster's stand-ins: run `ci/build`, or name it with --standins",
+            "{} is missing: run `ci/build`, or name it with --standins",
             self.standins.display()
         )))
     }

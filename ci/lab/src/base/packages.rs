@@ -264,7 +264,7 @@ pub(crate) fn site_packages(
         // The scenarios are to show that the stock loop installs added packages.
         anyhow::ensure!(
             present.is_empty(),
-            "found {present:?} on the image already, wanted the site to bring them"
+            "the image already has {present:?}, which the site should add"
         );
 
         let debs = shop.cache.join("debs");

@@ -149,9 +149,9 @@ pub(crate) fn packages_toml(
         array.push(table);
     }
 
-    array.get(0).context(
-        "finding package sources of this machine, wanted a list below /etc/apt with Debian's",
-    )?;
+    array
+        .get(0)
+        .context("/etc/apt names no package source of Debian")?;
     document["source"] = Item::ArrayOfTables(array);
     Ok(document.to_string())
 }

@@ -39,7 +39,7 @@ pub(super) fn ensure(workspace: &BuildWorkspace) -> Result<PathBuf> {
     let apt_sources = sources::for_release(&workspace.apt_sources()?, &host_suite, SUITE);
     ensure!(
         !apt_sources.is_empty(),
-        "found no source of {host_suite} below /etc/apt, wanted Debian's mirror"
+        "/etc/apt names no Debian mirror for {host_suite}"
     );
 
     let excludes: Vec<String> = EXCLUDED_PATHS

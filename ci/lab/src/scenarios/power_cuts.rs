@@ -318,7 +318,7 @@ pub(crate) fn install(lab: &Lab) -> Result<()> {
         if is_found {
             ensure!(
                 before.contains(LAST_STEP),
-                "found a half-done installation started, wanted it begun anew:\n{before}"
+                "an unfinished installation was booted:\n{before}"
             );
             guest.wait_for_login(BOOT_TIMEOUT)?;
             return check_installation_complete(&run, &mut guest);
@@ -326,7 +326,7 @@ pub(crate) fn install(lab: &Lab) -> Result<()> {
 
         ensure!(
             !before.contains(DONE),
-            "found the installer at work again, wanted the finished system started:\n{before}"
+            "the installer ran again on a finished system:\n{before}"
         );
         if let Some(round) = rounds.next() {
             let moment = usual.mul_f64(WRITING * seeded_fraction(seed, NAME, round));

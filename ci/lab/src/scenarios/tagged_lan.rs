@@ -47,7 +47,7 @@ pub(crate) fn tagged_lan(lab: &Lab) -> Result<()> {
     for address in &NODE_ADDRESSES[..2] {
         ensure!(
             !fleet.net.answers_ping(address)?,
-            "{address} answers untagged, wanted it in the VLAN only"
+            "{address} answers outside its VLAN"
         );
     }
     assert_guests_reach_each_other(&nodes)
@@ -107,7 +107,7 @@ pub(super) fn assert_lone_node_uses_tagged_lan(node: &SshNode) -> Result<()> {
     assert_tagged_interfaces(node, "nic")?;
     ensure!(
         !node.net.answers_ping(FOUNDER_ADDRESS)?,
-        "{FOUNDER_ADDRESS} answers untagged, wanted it in the VLAN only"
+        "{FOUNDER_ADDRESS} answers outside its VLAN"
     );
 
     // The web interface applies each change of the network so, which may take the lab's address.

@@ -84,7 +84,7 @@ fn assert_no_join_key(
         .run_with_stdin("grep -rlF -f - /etc /root /var/lib/cias || true", line)?;
     ensure!(
         found.is_empty(),
-        "{address}: found the join key in {found}, wanted it gone"
+        "{address}: the join key is still in {found}"
     );
     Ok(())
 }

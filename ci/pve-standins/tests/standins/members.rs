@@ -276,7 +276,7 @@ fn a_dead_member_holds_writes_up_until_it_is_noticed() {
         std::thread::sleep(Duration::from_secs(1));
         assert!(
             !write.is_finished(),
-            "found an answer, wanted it to wait for a member that is said to be there"
+            "it answered instead of waiting for a member that is said to be there"
         );
         one.set_view(&[one, two], true);
         two.set_view(&[one, two], true);
@@ -304,7 +304,7 @@ fn a_write_that_waits_when_quorum_is_lost_fails_with_eperm() {
         std::thread::sleep(Duration::from_secs(1));
         assert!(
             !write.is_finished(),
-            "found an answer, wanted it to wait until cman notices"
+            "it answered instead of waiting until cman notices"
         );
         two.set_view(&[two], false);
         assert_eq!(errno(write.join().unwrap()), Some(EPERM));

@@ -231,7 +231,7 @@ fn add_waits_forever_for_quorum() {
     std::thread::sleep(std::time::Duration::from_secs(2));
     assert!(
         add.try_wait().unwrap().is_none(),
-        "found an end, wanted an endless wait"
+        "pvecm exited instead of waiting"
     );
     add.kill().unwrap();
     add.wait().unwrap();

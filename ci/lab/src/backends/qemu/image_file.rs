@@ -39,7 +39,7 @@ impl<'a> FileInImage<'a> {
             }
         }
         anyhow::bail!(
-            "found no {path} on {}, wanted an installed system",
+            "{} has no installed system: {path} is missing",
             image.display()
         )
     }
