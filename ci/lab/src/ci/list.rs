@@ -27,8 +27,8 @@ pub(super) const AFTER_CORE: &[&str] = &[
     "old-target",
 ];
 
-/// The jobs that a run with a time budget leaves out, because they need another release compiled.
-pub(super) const ONLY_WITHOUT_BUDGET: &[&str] = &["upgrade-first"];
+/// The jobs that a run with a time budget leaves out, because they compile the programs again.
+pub(super) const ONLY_WITHOUT_BUDGET: &[&str] = &["upgrade-first", "demo", "demo@9"];
 
 /// The node's program as it is released.
 const NODE_PROGRAM: &str = "target/x86_64-unknown-linux-musl/release/cias-firstboot";
@@ -188,6 +188,8 @@ fn check_jobs() -> Vec<CiJob> {
         job("models", OneProcessor, 120, "ci/model/check".into()),
         job("documents", OneProcessor, 10, documents),
         job("old-target", WholeMachine, 300, "ci/old-target".into()),
+        job("demo", WholeMachine, 600, "ci/demo".into()),
+        job("demo@9", WholeMachine, 600, "ci/demo --pve9".into()),
     ]
 }
 
