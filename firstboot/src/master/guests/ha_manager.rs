@@ -14,8 +14,9 @@ use cias_platform::guests::ha;
 
 use super::restore::DISK_COPY_TIMEOUT;
 
-/// ha-manager reads its requests every ten seconds.
-const REQUEST_TIMEOUT: Duration = Duration::from_mins(2);
+/// ha-manager reads its requests every ten seconds. After its active manager has gone, nobody reads
+/// them until that one's lock expires, which takes two minutes.
+const REQUEST_TIMEOUT: Duration = Duration::from_mins(4);
 
 /// Waits until ha-manager's status `is_wanted`. `what` is what it has to do, for the error.
 fn wait_until(
@@ -98,7 +99,8 @@ pub(crate) fn end_maintenance(system: &System, node: &str, is_reachable: bool) -
     }
     let what = format!("use {node} again");
     wait_until(system, &what, REQUEST_TIMEOUT, |status| {
-        status.is_online(node)
+        // A status that still has the request is old, and its "online" may predate the maintenance.
+        !status.is_maintenance_requested(node) && status.is_online(node)
     })
 }
 
@@ -186,5 +188,23 @@ mod tests {
         let failed = migrate_with(&[("migrate", "a"), ("started", "a")]);
         assert_fails(failed, ErrorClass::Failed, "has not gone to b");
         assert_fails(migrate_with(&[]), ErrorClass::TryLater, "to move guest 101");
+    }
+
+    #[test]
+    fn the_end_of_a_maintenance_distrusts_an_old_status_and_outwaits_the_managers_lock() {
+        let tree = Tree::from_text("/etc/pve/ha/resources.cfg = vm: 101\n");
+        let old_status = serde_json::json!({
+            "node_status": {"a": "online"},
+            "node_request": {"a": {"maintenance": 1}},
+        });
+        let file = tree.root().path("/etc/pve/ha/manager_status");
+        put(&file, old_status.to_string());
+        let fake = Pve9Fake::default();
+        let start = fake.now();
+
+        let result = end_maintenance(&System::new(tree.root(), &fake), "a", true);
+
+        assert_fails(result, ErrorClass::TryLater, "to use a again");
+        assert!(fake.now() > start + Duration::from_mins(3));
     }
 }
