@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Result, anyhow};
 use cias_host::system::Sysroot;
 use cias_host::{clock, files};
 use cias_platform::cluster::durability;
@@ -32,7 +32,14 @@ pub(crate) struct UpdateRecord {
 
 impl UpdateRecord {
     pub(crate) fn read(root: &Sysroot) -> Result<Option<Self>> {
-        root.try_read_json(UNFINISHED_UPDATE)
+        root.try_read_json(UNFINISHED_UPDATE).map_err(|error| {
+            // A record that is only unreadable may still be needed.
+            if error.is::<serde_json::Error>() {
+                anyhow!("{error:#}; `cias update --cancel` removes it")
+            } else {
+                error
+            }
+        })
     }
 
     pub(crate) fn save(&self, root: &Sysroot) -> Result<()> {

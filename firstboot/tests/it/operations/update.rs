@@ -208,3 +208,14 @@ fn a_stopped_update_is_found_resumed_first_and_cancelled_only_while_nobody_runs_
     assert_prints(&node, "update --cancel", 0, &["a is in maintenance until"]);
     assert_untouched(&node);
 }
+
+#[test]
+fn a_damaged_record_names_the_command_that_clears_it() {
+    let node = outdated_node(&[Alive, Alive], "");
+    node.put(RECORD, "{");
+    let advice = ["update.json is damaged", "`cias update --cancel`"];
+    assert_prints(&node, "update --dry-run", 1, &advice);
+
+    assert_prints(&node, "update --cancel", 0, &["cancelled"]);
+    assert_prints(&node, "update --dry-run", 0, &["b is up to date"]);
+}
