@@ -106,6 +106,7 @@ pub(crate) fn end_maintenance(system: &System, node: &str, is_reachable: bool) -
 
 #[cfg(test)]
 mod tests {
+    use std::path::PathBuf;
     use std::sync::Mutex;
 
     use cias_host::runner::{Command, Output, Runner};
@@ -190,21 +191,56 @@ mod tests {
         assert_fails(migrate_with(&[]), ErrorClass::TryLater, "to move guest 101");
     }
 
-    #[test]
-    fn the_end_of_a_maintenance_distrusts_an_old_status_and_outwaits_the_managers_lock() {
+    /// A stand-in for an ha-manager that reads no requests before `active_from`.
+    struct LateManager {
+        status_file: PathBuf,
+        active_from: Duration,
+        fake: Pve9Fake,
+    }
+
+    impl Runner for LateManager {
+        fn output(&self, command: &Command) -> Result<Output> {
+            self.fake.output(command)
+        }
+
+        fn now(&self) -> Duration {
+            self.fake.now()
+        }
+
+        fn sleep(&self, pause: Duration) -> Result<()> {
+            if self.now() >= self.active_from {
+                put(&self.status_file, r#"{"node_status": {"a": "online"}}"#);
+            }
+            self.fake.sleep(pause)
+        }
+    }
+
+    /// Ends the maintenance of a node while ha-manager's status stands still for `stall`.
+    fn end_maintenance_after(stall: Duration) -> Result<()> {
         let tree = Tree::from_text("/etc/pve/ha/resources.cfg = vm: 101\n");
+        let fake = Pve9Fake::default();
+        let manager = LateManager {
+            status_file: tree.root().path("/etc/pve/ha/manager_status"),
+            active_from: fake.now() + stall,
+            fake,
+        };
         let old_status = serde_json::json!({
             "node_status": {"a": "online"},
             "node_request": {"a": {"maintenance": 1}},
         });
-        let file = tree.root().path("/etc/pve/ha/manager_status");
-        put(&file, old_status.to_string());
-        let fake = Pve9Fake::default();
-        let start = fake.now();
+        put(&manager.status_file, old_status.to_string());
 
-        let result = end_maintenance(&System::new(tree.root(), &fake), "a", true);
+        end_maintenance(&System::new(tree.root(), &manager), "a", true)
+    }
 
+    #[test]
+    fn the_end_of_a_maintenance_outwaits_the_lock_of_a_dead_manager() {
+        end_maintenance_after(Duration::from_secs(150)).unwrap();
+    }
+
+    #[test]
+    fn the_end_of_a_maintenance_distrusts_an_old_status() {
+        let result = end_maintenance_after(Duration::from_hours(1));
         assert_fails(result, ErrorClass::TryLater, "to use a again");
-        assert!(fake.now() > start + Duration::from_mins(3));
     }
 }
