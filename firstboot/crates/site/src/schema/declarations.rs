@@ -221,8 +221,8 @@ pub static SITE_KEYS: &[SiteKey] = &[
          [VMs on shared storage](../concepts/failover.md#when-guests-move) start on another node")
         .with_default(Number(45)).since("0.2.0"),
     key("guests.restore_minutes", AtOnce,
-        "minutes until VMs with a local disk are restored from a backup; \"auto\" means after \
-         `watch.minutes`, just before the node is removed. Only Proxmox VE 3.2 accepts a number")
+        "only on Proxmox VE 3.2: minutes until VMs with a local disk are restored from a backup; \
+         \"auto\" means after `watch.minutes`, just before the node is removed")
         .with_default(Text("auto")).since("0.2.0"),
     key("guests.watchdog", AtOnce,
         "only on Proxmox VE 3.2: whether the kernel's softdog or the server's hardware watchdog \
