@@ -122,6 +122,10 @@ fn site_template(given: &SiteAnswers) -> String {
     site = set_unless_default(&site, "first_setup_only", "first_setup_only = true");
     site = admin_networks::apply_to(&site, &given.admin_networks);
     site = given.automatic.apply_to(&site);
+    // The default gateway's address is meant for a gateway VM, which needs the cluster first.
+    if given.gateway.is_none() && !given.addresses.has_default_gateway() {
+        site = set_in_section(&site, "role", "wait_for_lan", true);
+    }
     match &given.gateway {
         Some(gateway) => gateway.apply_to(&site),
         None => site,
@@ -203,6 +207,15 @@ mod tests {
                 "install.accept_eula"
             ]
         );
+    }
+
+    #[test]
+    fn servers_wait_for_the_lan_only_behind_a_router_of_the_user() {
+        for (gateway, waits) in [("192.168.1.1/24", true), (DEFAULT_GATEWAY, false)] {
+            let text = render(&behind(gateway), None).unwrap().0;
+            let site = cias_site::from_text(&text).unwrap();
+            assert_eq!(site.role.wait_for_lan, waits, "{gateway}");
+        }
     }
 
     /// The file with `mark` removed from all keys and sections that it comments out.

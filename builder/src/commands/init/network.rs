@@ -45,6 +45,10 @@ struct ServerAddresses {
 }
 
 impl SiteAddresses {
+    pub(crate) fn has_default_gateway(&self) -> bool {
+        values::interface(DEFAULT_GATEWAY).is_ok_and(|default| default == self.gateway)
+    }
+
     /// The addresses for a gateway such as `192.168.1.1/24`. The error says what is wanted.
     pub(crate) fn for_gateway(gateway: &str) -> Result<Self, String> {
         let gateway = values::interface(gateway)?;

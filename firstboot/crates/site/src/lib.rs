@@ -292,6 +292,8 @@ pub struct RoleConfig {
     pub founder_mac: Option<String>,
     /// Pins the founder by serial number.
     pub founder_serial: Option<String>,
+    /// Whether a server must hear the router or another server before it creates a cluster.
+    pub wait_for_lan: bool,
     /// 0 (never Master) to 100; `None` stands for `"auto"`: from the hardware.
     pub priority: Option<u8>,
 }

@@ -401,11 +401,13 @@ fn role(section: &TableReader) -> RoleConfig {
         );
     }
     founder.finish();
+    let wait_for_lan = section.flag_or_default("wait_for_lan");
     let priority = section.word_or_number("priority", "auto", 0..=100);
     section.finish();
     RoleConfig {
         founder_mac,
         founder_serial,
+        wait_for_lan,
         priority: priority.and_then(|number| u8::try_from(number).ok()),
     }
 }

@@ -200,6 +200,11 @@ pub static SITE_KEYS: &[SiteKey] = &[
         "priority to become Master; 0 means never, and \"auto\" is 50 if the hardware is \
          sufficient and 0 otherwise")
         .with_default(Text("auto")),
+    key("role.wait_for_lan", AtNextUse,
+        "whether a server creates a cluster only once it has [heard the router or another \
+         server](../concepts/joining.md#a-port-that-passes-nothing). A site with a gateway VM \
+         never waits")
+        .with_default(Flag(false)).since("0.4.0"),
 
     key("role.founder.mac", AtNextUse,
         "the server that creates the cluster, by the MAC address of one of its NICs")
