@@ -106,6 +106,7 @@ fn changes_of_example(name: &str) -> String {
             ("CIAS_HOOK", &*hook.name),
             ("CIAS_NODE", "pve1"),
             ("CIAS_NODES", "pve1 pve2 pve3 pve4"),
+            ("CIAS_NODE_ADDRESSES", "10.0.0.1 10.0.0.2 10.0.0.3 10.0.0.4"),
             ("CIAS_LAN", "10.0.0.0/8"),
         ]);
         assert_success(&shell.output().unwrap());
@@ -123,9 +124,9 @@ fn the_examples_take_only_their_nodes_disks_and_can_be_repeated() {
     );
     assert_eq!(
         changes_of_example("ceph"),
-        "create /nodes/pve1/ceph/mon/pve1\n\
-         create /nodes/pve2/ceph/mon/pve2\n\
-         create /nodes/pve3/ceph/mon/pve3\n\
+        "create /nodes/pve1/ceph/mon/pve1 --mon-address 10.0.0.1\n\
+         create /nodes/pve2/ceph/mon/pve2 --mon-address 10.0.0.2\n\
+         create /nodes/pve3/ceph/mon/pve3 --mon-address 10.0.0.3\n\
          osd create SERIAL1\n\
          osd create SERIAL2\n\
          pool create guests --add_storages 1\n"

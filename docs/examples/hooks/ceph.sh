@@ -12,9 +12,12 @@ ceph-install)
 ceph-monitors)
     pveceph init --network "$CIAS_LAN"
     # The first monitor also gets a manager.
-    for node in $(echo "$CIAS_NODES" | cut -d ' ' -f 1-3); do
+    for number in 1 2 3; do
+        node=$(echo "$CIAS_NODES" | cut -d ' ' -f $number)
+        # The Master also has the VIP, and Proxmox does not choose between two addresses.
+        address=$(echo "$CIAS_NODE_ADDRESSES" | cut -d ' ' -f $number)
         if ! ceph --connect-timeout 10 mon metadata "$node"; then
-            pvesh create "/nodes/$node/ceph/mon/$node"
+            pvesh create "/nodes/$node/ceph/mon/$node" --mon-address "$address"
         fi
     done
     # pvesh's exit code does not say whether its task has succeeded.
