@@ -114,6 +114,7 @@ fn wrong_answers_are_asked_for_again_and_no_password_is_shown() {
         ("[DLLL-CIAS]: ", "home\r"),
         ("[smallest]: ", "ssd\r"),
         ("[smallest]: ", "/dev/sdb\r"),
+        ("holds? yes or no [no]: ", "yes\r"),
         ("[disks]: ", "system-disk=200\r"),
         ("[Europe/Berlin]: ", "Asia/Berlin\r"),
         ("[Europe/Berlin]: ", "America/New_York\r"),
@@ -167,6 +168,8 @@ fn wrong_answers_are_asked_for_again_and_no_password_is_shown() {
         "vip = \"192.168.1.10\"",
         "name_pattern = \"node{pos:02}\"",
         "system_volume_gib = 200",
+        "erase_data = true",
+        "allow_small_master = true",
         "domain = \"cluster.example.com\"",
         "lan = \"192.168.1.0/24\"",
         "gateway = \"192.168.1.1\"",
@@ -196,6 +199,7 @@ fn an_empty_answer_takes_the_default_and_no_is_an_answer() {
         ("[10.0.0.254/8]: ", "\r"),
         ("[DLLL-CIAS]: ", "\r"),
         ("[smallest]: ", "\r"),
+        ("holds? yes or no [no]: ", "\r"),
         ("[disks]: ", "\r"),
         ("[Europe/Berlin]: ", "\r"),
         ("[en-us]: ", "\r"),
@@ -222,6 +226,7 @@ fn an_empty_answer_takes_the_default_and_no_is_an_answer() {
         "# gateway = \"10.0.0.254\"",
         "pick = \"smallest\"",
         "accept_eula = false",
+        "# erase_data = false",
     ] {
         assert!(site.lines().any(|found| found == line), "{line} in {site}");
     }
@@ -241,6 +246,7 @@ fn the_answers_about_the_gateway_vm_make_a_whole_site() {
         ("[10.0.0.254/8]: ", "\r"),
         ("[DLLL-CIAS]: ", "\r"),
         ("[smallest]: ", "\r"),
+        ("holds? yes or no [no]: ", "\r"),
         ("[disks]: ", "\r"),
         ("[Europe/Berlin]: ", "\r"),
         ("[en-us]: ", "\r"),

@@ -88,6 +88,8 @@ pub(crate) fn make(
     let mut document: DocumentMut = text.parse().context("parsing the lab's site")?;
     open_to_lab(&mut document, &site.key)?;
     document["network"]["gateway"] = value(crate::net::LAB_ADDRESS);
+    // Earlier releases lack role.allow_small_master, and scenarios count on these priorities.
+    document["role"]["priority"] = value(50);
     document["role"]["founder"]["serial"] = value(FOUNDER_SERIAL);
     document["install"]["disk"]["serial"] = value(SYSTEM_DISK_SERIAL);
     document["install"]["countdown"] = value(2);
@@ -97,8 +99,7 @@ pub(crate) fn make(
 }
 
 /// The least that the lab must change in a site: root accepts a new ssh key, which is written to
-/// `key`; a server may be Master although it is far below the hardware minimum; and the nodes ping
-/// nothing outside the lab.
+/// `key`, and the nodes ping nothing outside the lab.
 pub(crate) fn open_to_lab(site: &mut DocumentMut, key: &Path) -> Result<()> {
     let public_file = key.with_extension("pub");
     files::remove(key)?;
@@ -109,7 +110,6 @@ pub(crate) fn open_to_lab(site: &mut DocumentMut, key: &Path) -> Result<()> {
 
     let public = std::fs::read_to_string(&public_file).context("reading the lab's key")?;
     site["site"]["ssh_keys"] = value(toml_edit::Array::from_iter([public.trim()]));
-    site["role"]["priority"] = value(50);
     // Earlier releases do not have this section.
     if site.contains_key("power") {
         site["power"]["targets"] = value(toml_edit::Array::new());

@@ -66,7 +66,7 @@ fn ordered_steps(
     if let Some(relay) = MailRelayStep::new(site) {
         steps.push(Box::new(relay));
     }
-    steps.push(Box::new(HardwareCheckStep));
+    steps.push(Box::new(HardwareCheckStep { accepts_small_server: site.role.allow_small_master || site.role.priority.is_some() }));
     if !defers_disks {
         steps.push(Box::new(DataDisks::new(site)));
     }
@@ -136,7 +136,10 @@ fn ordered_steps(
 
 /// Warns about what the server lacks to be a Master, and about an unknown Proxmox VE. That stops
 /// nothing: it can still be a node.
-struct HardwareCheckStep;
+struct HardwareCheckStep {
+    /// The site has waived the minimum, so falling short of it is no fault.
+    accepts_small_server: bool,
+}
 
 impl Step for HardwareCheckStep {
     fn name(&self) -> &'static str {
@@ -146,7 +149,7 @@ impl Step for HardwareCheckStep {
 
     fn check(&self, system: &System) -> Result<StepFinding> {
         let hardware = Hardware::read(&system.root);
-        let shortfalls = minimum::check_server(&system.root, &hardware)?;
+        let shortfalls = if self.accepts_small_server { Vec::new() } else { minimum::check_server(&system.root, &hardware)? };
         let unknown_release = hardware
             .pve_version
             .and_then(|version| release::describe_unknown(&system.root, &version));

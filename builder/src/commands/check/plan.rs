@@ -18,7 +18,7 @@ use crate::commands::site_urls::SiteUrls;
 use crate::payload::shipped::PackageSelection;
 use crate::source::family::Family;
 
-/// The minimum hardware of a Master. With less, the priority "auto" is 0.
+/// The minimum hardware of a Master. With less, the priority "auto" is low or 0.
 const MASTER_MINIMUM_HARDWARE: &str = "8 GB of memory, an 80 GB system disk, and VT or AMD-V";
 
 #[derive(Debug, Serialize)]
@@ -210,12 +210,7 @@ impl SitePlan {
             site.site.domain,
             founder.describe_identity(site),
             founder.how_chosen(),
-            site.role.priority.map_or_else(
-                || format!(
-                    "{DEFAULT_PRIORITY}, or 0 (never Master) without {MASTER_MINIMUM_HARDWARE}"
-                ),
-                |own| own.to_string()
-            ),
+            describe_priority(site),
             pool.first,
             pool.last,
             pool.nodes,
@@ -476,6 +471,14 @@ fn describe_hardware_id(mac: Option<&str>, serial: Option<&str>) -> Option<Strin
     }
 }
 
+fn describe_priority(site: &Site) -> String {
+    if let Some(priority) = site.role.priority {
+        return priority.to_string();
+    }
+    let otherwise = if site.role.allow_small_master { "less" } else { "0 (never Master)" };
+    format!("{DEFAULT_PRIORITY}, or {otherwise} without {MASTER_MINIMUM_HARDWARE}")
+}
+
 /// Which disks pass `filter`, in words.
 fn describe_disk_filter(filter: &DiskFilter) -> String {
     let text =
@@ -491,11 +494,17 @@ fn describe_disk_filter(filter: &DiskFilter) -> String {
     ];
     let parts: Vec<String> = parts.into_iter().flatten().collect();
 
-    match (parts.is_empty(), &filter.pick) {
+    let rule = match (parts.is_empty(), &filter.pick) {
         (true, None) => "the only one there is".into(),
+        (true, Some(pick)) if filter.erase_data => format!("the {pick}"),
         (true, Some(pick)) => format!("the {pick} that is blank or has an operating system"),
         (false, None) => parts.join(", "),
         (false, Some(pick)) => format!("{}, the {pick} of these", parts.join(", ")),
+    };
+    if filter.erase_data {
+        format!("{rule}, WHATEVER IT HOLDS, but no data disk of CIAS")
+    } else {
+        rule
     }
 }
 

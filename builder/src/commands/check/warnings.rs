@@ -28,12 +28,12 @@ pub(crate) fn about_servers(
 
     let no_rule = "there is no rule for the system disk, so the installation stops on any server \
                    with two suitable disks: set pick = \"smallest\", or name the disk";
-    if loaded.site.install.disk == DiskFilter::default() {
+    if loaded.site.install.disk.has_no_rule() {
         warn("install.disk", "install.disk", no_rule);
     }
 
     for (index, machine) in machines.iter().enumerate() {
-        if machine.disk == Some(DiskFilter::default()) {
+        if machine.disk.as_ref().is_some_and(DiskFilter::has_no_rule) {
             warn(
                 &format!("nodes.machine[{index}].install.disk"),
                 "nodes.machine.install.disk",

@@ -72,6 +72,7 @@ pub(crate) struct SiteAnswers {
     pub(crate) addresses: SiteAddresses,
     pub(crate) names: NameAnswers,
     pub(crate) system_disk: SystemDiskRule,
+    pub(crate) erases_data: bool,
     pub(crate) storage: SharedStorage,
     pub(crate) repository: Option<String>,
     pub(crate) timezone: String,
@@ -139,6 +140,7 @@ pub(crate) fn collect_answers(
         args.system_disk.as_deref(),
         SystemDiskRule::parse,
     )?;
+    let erases_data = system_disk.resolve_consent(&questions, args.erase_data.as_deref())?;
     let storage = questions.answer(
         &STORAGE_QUESTION,
         args.shared_storage.as_deref(),
@@ -176,6 +178,7 @@ pub(crate) fn collect_answers(
         addresses,
         names: cluster_names,
         system_disk,
+        erases_data,
         storage,
         repository,
         timezone,
@@ -227,6 +230,7 @@ fn validate_options(args: &InitArgs, target: &SiteTarget) -> Result<()> {
     DOMAIN_QUESTION.validate(args.domain.as_deref(), |text| parse_domain(text, target))?;
     GATEWAY_QUESTION.validate(args.gateway.as_deref(), SiteAddresses::for_gateway)?;
     SYSTEM_DISK_QUESTION.validate(args.system_disk.as_deref(), SystemDiskRule::parse)?;
+    disk::ERASE_DATA_QUESTION.validate(args.erase_data.as_deref(), parse_yes_no)?;
     STORAGE_QUESTION.validate(args.shared_storage.as_deref(), SharedStorage::parse)?;
     resolve_repository(&Prompter::Unattended, args.repository.as_deref(), target)?;
     args.names.validate()?;

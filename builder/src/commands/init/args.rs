@@ -58,9 +58,16 @@ pub struct InitArgs {
     ///
     /// One of smallest, largest, first, only (stop if several would do), a path such as /dev/sda,
     /// model=PATTERN, serial=NUMBER or wwn=NAME. An operating system on that disk is lost. A disk
-    /// that has data and no operating system is only taken if serial or wwn names it.
+    /// that has data and no operating system is only taken if serial or wwn names it, or with
+    /// --erase-data.
     #[arg(long, value_name = "RULE")]
     pub system_disk: Option<String>,
+    /// Erase the system disk whatever it holds: yes or no [default: no]
+    ///
+    /// Used computers need this if their system is encrypted, or on XFS or Btrfs. A disk with only
+    /// data can then be the smallest, too. Data disks of CIAS stay protected.
+    #[arg(long, value_name = "ANSWER")]
+    pub(crate) erase_data: Option<String>,
     /// Shared storage: disks, system-disk=GIB, nfs=HOST:/EXPORT or none [default: disks]
     ///
     /// With disks, MooseFS takes all blank disks besides the system disk. With system-disk it also
@@ -81,8 +88,6 @@ pub struct InitArgs {
     #[arg(long, value_name = "LAYOUT")]
     pub keyboard: Option<String>,
     /// The server that creates the cluster, as mac=ADDRESS or serial=NUMBER [default: elected]
-    ///
-    /// Name one if no server has the hardware of a Master, as with small virtual machines.
     #[arg(long, value_name = "SERVER")]
     pub founder: Option<String>,
     /// The gateway VM.

@@ -1,12 +1,14 @@
 //! The rule by which each server of a new site chooses its system disk.
 
+use anyhow::Result;
 use cias_site::values;
 use toml_edit::Value;
 
+use super::questions::{InitQuestion, Prompter, parse_yes_no};
 use super::template::replace_line;
 
 /// The default rule. It lets a server with an SSD and larger data disks install. Like every rule
-/// but `serial` and `wwn`, it never takes a disk that has data and no operating system.
+/// but `serial` and `wwn`, it takes a disk with data and no operating system only with consent.
 pub(crate) const DEFAULT_RULE: &str = "smallest";
 
 /// The question, without its default.
@@ -14,6 +16,15 @@ pub(crate) const DISK_PROMPT: &str = "\
 Each server erases one disk for its system; an operating system on that disk is lost.
 Which disk? smallest, largest, first, only (stop if there are several), /dev/sdX,
 model=PATTERN, serial=NUMBER or wwn=NAME";
+
+pub(crate) const ERASE_DATA_QUESTION: InitQuestion = InitQuestion {
+    option: "--erase-data",
+    prompt: "\
+Used computers often hold data, or a system that is encrypted or not recognized. With no, such
+a disk is left alone, and a server that has no other stops. Data disks of CIAS are always kept.
+Erase the chosen disk whatever it holds? yes or no",
+    default: Some("no"),
+};
 
 const VALID_RULES: &str = "smallest, largest, first, only, a path such as /dev/sda, model=PATTERN, \
                       serial=NUMBER or wwn=NAME";
@@ -49,6 +60,15 @@ impl SystemDiskRule {
             _ => return Err(VALID_RULES.to_owned()),
         };
         Ok(Self::Filter(key, value))
+    }
+
+    /// Whether the user consents to erasing data. Nobody is asked if the rule names the disk by its
+    /// own number, since that disk is erased anyway.
+    pub(crate) fn resolve_consent(&self, questions: &Prompter, given: Option<&str>) -> Result<bool> {
+        if given.is_none() && matches!(self, Self::Filter("serial" | "wwn", _)) {
+            return Ok(false);
+        }
+        questions.answer(&ERASE_DATA_QUESTION, given, parse_yes_no)
     }
 
     /// Replaces the example in the site file `site` with this rule.

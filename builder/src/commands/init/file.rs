@@ -119,6 +119,8 @@ fn site_template(given: &SiteAnswers) -> String {
         site = set_in_section(&site, "proxmox", "repository", repository);
     }
     site = given.names.apply_to(&site);
+    site = set_in_section(&site, "role", "allow_small_master", true);
+    site = set_in_section(&site, "install.disk", "erase_data", given.erases_data);
     site = set_unless_default(&site, "first_setup_only", "first_setup_only = true");
     site = admin_networks::apply_to(&site, &given.admin_networks);
     site = given.automatic.apply_to(&site);
@@ -164,6 +166,7 @@ mod tests {
             imported: Vec::new(),
             is_short: false,
             system_disk: SystemDiskRule::parse(disk::DEFAULT_RULE).unwrap(),
+            erases_data: false,
             timezone: "Europe/Berlin".into(),
             keyboard: "en-us".into(),
             founder: None,

@@ -79,7 +79,7 @@ fn the_plan_says_how_the_founder_is_chosen() {
         (
             "",
             String::new(),
-            "elected: the highest priority wins\npriority  50, or 0 (never Master) without 8 GB of memory",
+            "elected: the highest priority wins\npriority  50, or less without 8 GB of memory",
             true,
         ),
         (

@@ -13,6 +13,9 @@ pub const PINNED_PRIORITY: u8 = 101;
 /// which a joining server replaces with the cluster's.
 pub const OWN_PRIORITY_FILE: &str = "/etc/cias/priority";
 
+const SMALL_SERVER_REMEDY: &str =
+    "to accept such a server, set role.allow_small_master = true in /etc/cias/site.toml";
+
 /// The number in [`OWN_PRIORITY_FILE`]. It overrides `role.priority`, but not the server's entry.
 pub fn read_own_priority(root: &Sysroot) -> Result<Option<u8>> {
     if !root.try_exists(OWN_PRIORITY_FILE)? {
@@ -62,11 +65,8 @@ pub fn eligibility(
         .matching_entry(hardware)?
         .and_then(|entry| entry.priority);
     let configured = of_entry.or(own_priority).or(site.role.priority);
-    let priority = configured.unwrap_or(if shortfalls.is_empty() {
-        minimum::DEFAULT_PRIORITY
-    } else {
-        0
-    });
+    let automatic = minimum::automatic_priorities(&site.role, shortfalls.len());
+    let priority = configured.unwrap_or(*automatic.end());
 
     let mut obstacles = Vec::new();
     if let Some(pin) = site
@@ -94,7 +94,10 @@ pub fn eligibility(
         (0, Some(_)) => {
             obstacles.push("its priority in /etc/cias/site.toml is 0, wanted 1 to 100".to_owned());
         }
-        (0, None) => obstacles.extend(shortfalls.iter().cloned()),
+        (0, None) => {
+            obstacles.extend(shortfalls.iter().cloned());
+            obstacles.push(SMALL_SERVER_REMEDY.to_owned());
+        }
         _ => {}
     }
 
@@ -133,12 +136,17 @@ mod tests {
             "the memory is 4.2 GB, wanted 8 GB".to_owned(),
             "the disk".to_owned(),
         ];
+        let too_small = format!("{}|{SMALL_SERVER_REMEDY}", weak.join("|"));
+        let any_size = "[role]\nallow_small_master = true\n";
         for (more, shortfalls, wanted) in [
+            (any_size, &weak[..0], (true, 50, "")),
+            (any_size, &weak[..1], (true, 30, "")),
+            (any_size, &weak[..], (true, 20, "")),
             ("", &weak[..0], (true, 50, "")),
             (
                 "",
                 &weak[..],
-                (false, 0, "the memory is 4.2 GB, wanted 8 GB|the disk"),
+                (false, 0, too_small.as_str()),
             ),
             ("[role]\npriority = 20\n", &weak, (true, 20, "")),
             (

@@ -296,6 +296,9 @@ pub struct RoleConfig {
     pub wait_for_lan: bool,
     /// 0 (never Master) to 100; `None` stands for `"auto"`: from the hardware.
     pub priority: Option<u8>,
+    /// Whether a Master's hardware minimum is a preference, and no requirement.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub allow_small_master: bool,
 }
 
 /// `[install]`
@@ -340,6 +343,20 @@ pub struct DiskFilter {
     pub max_gib: Option<u32>,
     /// `smallest`, `largest` or `first` of the matching disks. Without it, exactly one must match.
     pub pick: Option<String>,
+    /// The user's consent to erase a disk with data, or with a system that is not recognized.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub erase_data: bool,
+}
+
+impl DiskFilter {
+    /// Whether nothing says which of several disks is meant.
+    pub fn has_no_rule(&self) -> bool {
+        let without_rule = Self {
+            erase_data: self.erase_data,
+            ..Self::default()
+        };
+        *self == without_rule
+    }
 }
 
 /// `[disks]`: the data disks.

@@ -8,6 +8,7 @@
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
+use std::ops::RangeInclusive;
 
 use anyhow::Result;
 use cias_election::founder::ledger::IdentityPool;
@@ -33,25 +34,24 @@ pub(crate) fn vrrp_priority(
         return Ok(explicit);
     }
 
-    let highest = match site.role.priority {
-        Some(highest) => highest,
-        None if site.is_founder(hardware) || missing_hardware()?.is_empty() => {
-            minimum::DEFAULT_PRIORITY
-        }
-        None => 0,
+    let range = match site.role.priority {
+        Some(highest) => 1..=highest,
+        None if site.is_founder(hardware) => minimum::automatic_priorities(&site.role, 0),
+        None => minimum::automatic_priorities(&site.role, missing_hardware()?.len()),
     };
-    Ok(spread_priority(site, identity.address, highest))
+    Ok(spread_priority(site, identity.address, range))
 }
 
-/// A priority from 1 to `highest` for `address`. The numbers repeat if there are more addresses.
-fn spread_priority(site: &Site, address: Ipv4Addr, highest: u8) -> u8 {
+/// A priority in `range` for `address`. The numbers repeat if there are more addresses.
+fn spread_priority(site: &Site, address: Ipv4Addr, range: RangeInclusive<u8>) -> u8 {
+    let highest = *range.end();
     let taken: BTreeSet<u8> = site
         .nodes
         .machine
         .iter()
         .filter_map(|machine| machine.priority)
         .collect();
-    let free: Vec<u8> = (1..=highest)
+    let free: Vec<u8> = range
         .rev()
         .filter(|number| !taken.contains(number))
         .collect();
@@ -158,6 +158,16 @@ mod tests {
                 "{more} {serial}"
             );
         }
+    }
+
+    #[test]
+    fn an_allowed_small_server_ranks_below_a_sufficient_one_at_any_address() {
+        let priorities = |is_weak| -> BTreeSet<u8> {
+            let more = "[role]\nallow_small_master = true\n";
+            (1..=99).map(|pos| priority_of(more, "S", [10, 254, 1, pos], is_weak)).collect()
+        };
+        assert_eq!(priorities(true), (21..=30).collect());
+        assert_eq!(priorities(false), (31..=50).collect());
     }
 
     #[test]

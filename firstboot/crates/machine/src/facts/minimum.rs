@@ -1,11 +1,14 @@
 //! The minimum hardware of a Master: a 64-bit processor with VT or AMD-V, 8 GB of memory and a
 //! system disk of 80 GB.
 //!
-//! A weaker server works as a node. It only never becomes Master, unless the site file gives it a
-//! priority.
+//! A weaker server works as a node. With `role.allow_small_master` it becomes Master if no better
+//! one can, and otherwise only if the site file gives it a priority.
+
+use std::ops::RangeInclusive;
 
 use anyhow::Result;
 use cias_host::system::Sysroot;
+use cias_site::RoleConfig;
 
 use super::{Hardware, disks};
 
@@ -18,6 +21,19 @@ const MIN_MEMORY: u64 = 15 << 29;
 
 /// 80 GB as disk makers count.
 pub(crate) const MIN_SYSTEM_DISK: u64 = 80_000_000_000;
+
+/// The priorities that "auto" gives to servers with so many shortfalls. The ranges do not overlap,
+/// so that a better server wins whatever its address.
+pub fn automatic_priorities(role: &RoleConfig, shortfall_count: usize) -> RangeInclusive<u8> {
+    match (role.allow_small_master, shortfall_count) {
+        (false, 0) => 1..=DEFAULT_PRIORITY,
+        (false, _) => 0..=0,
+        (true, 0) => 31..=DEFAULT_PRIORITY,
+        (true, 1) => 21..=30,
+        (true, 2) => 11..=20,
+        (true, _) => 1..=10,
+    }
+}
 
 /// How this server falls short of the minimum. No disk is opened.
 pub fn check_server(root: &Sysroot, hardware: &Hardware) -> Result<Vec<String>> {

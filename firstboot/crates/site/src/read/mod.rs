@@ -403,12 +403,14 @@ fn role(section: &TableReader) -> RoleConfig {
     founder.finish();
     let wait_for_lan = section.flag_or_default("wait_for_lan");
     let priority = section.word_or_number("priority", "auto", 0..=100);
+    let allow_small_master = section.flag_or_default("allow_small_master");
     section.finish();
     RoleConfig {
         founder_mac,
         founder_serial,
         wait_for_lan,
         priority: priority.and_then(|number| u8::try_from(number).ok()),
+        allow_small_master,
     }
 }
 

@@ -130,6 +130,7 @@ fn disk_filter(section: &TableReader) -> DiskFilter {
         min_gib: gib("min_gib"),
         max_gib: gib("max_gib"),
         pick: section.text("pick", values::one_of(&["smallest", "largest", "first"])),
+        erase_data: section.flag("erase_data").unwrap_or_default(),
     };
 
     if let (Some(min), Some(max)) = (filter.min_gib, filter.max_gib)

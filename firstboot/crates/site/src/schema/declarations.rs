@@ -195,11 +195,18 @@ pub static SITE_KEYS: &[SiteKey] = &[
     key("nodes.machine.install.disk.min_gib", AtNextUse, "like `install.disk.min_gib`"),
     key("nodes.machine.install.disk.max_gib", AtNextUse, "like `install.disk.max_gib`"),
     key("nodes.machine.install.disk.pick", AtNextUse, "like `install.disk.pick`"),
+    key("nodes.machine.install.disk.erase_data", AtNextUse,
+        "like `install.disk.erase_data`, which an entry with its own rule does not inherit")
+        .since("0.4.0"),
 
     key("role.priority", AtOnce,
         "priority to become Master; 0 means never, and \"auto\" is 50 if the hardware is \
-         sufficient and 0 otherwise")
+         sufficient and otherwise depends on `allow_small_master`")
         .with_default(Text("auto")),
+    key("role.allow_small_master", AtOnce,
+        "whether \"auto\" gives a server below a Master's hardware minimum a low priority instead \
+         of 0; `init` writes true")
+        .with_default(Flag(false)).since("0.4.0"),
     key("role.wait_for_lan", AtNextUse,
         "whether a server creates a cluster only once it has [heard the router or another \
          server](../concepts/joining.md#a-port-that-passes-nothing). A site with a gateway VM \
@@ -289,6 +296,10 @@ pub static SITE_KEYS: &[SiteKey] = &[
     key("install.disk.max_gib", AtInstallation, "maximum size in GiB"),
     key("install.disk.pick", AtInstallation,
         "which disk to use if several match; `init` writes \"smallest\""),
+    key("install.disk.erase_data", AtInstallation,
+        "whether the system disk is erased even if it holds data or an unknown system; data disks \
+         of CIAS stay protected")
+        .with_default(Flag(false)).since("0.4.0"),
 
     key("disks.enable", AtOnce,
         "whether nodes format and mount data disks; `false` leaves them untouched")

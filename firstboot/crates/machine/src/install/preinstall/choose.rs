@@ -11,8 +11,8 @@ use cias_site::values::wwn_digits;
 use super::content::{self, DiskContent};
 use super::disk_rules::DiskRules;
 use super::inspect::DiskInspection;
+use crate::data_disks::DATA_LABEL_PREFIX;
 use crate::facts::disks::{Disk, DiskSignatures, describe_late_disk};
-use crate::facts::minimum::MIN_SYSTEM_DISK;
 use crate::facts::signatures::Signature;
 
 const GIB: u64 = 1 << 30;
@@ -62,7 +62,7 @@ impl DiskInventory<'_> {
     }
 
     /// The first internal disk that is in doubt, or else the first that has no block device yet.
-    fn first_doubtful_disk(&self) -> Option<DoubtfulDisk> {
+    fn first_doubtful_disk(&self, filter: &DiskFilter) -> Option<DoubtfulDisk> {
         let internal_disks = self
             .disks
             .iter()
@@ -70,8 +70,8 @@ impl DiskInventory<'_> {
         for disk in internal_disks {
             let (reason, remedy) = if let Some(fault) = self.fault(disk) {
                 (fault, REPAIR_ADVICE.to_owned())
-            } else if let Some(reason) = self.unknown_boot_disk(disk) {
-                (reason, format!("or take that disk out {ERASE_ADVICE}"))
+            } else if !filter.erase_data && let Some(reason) = self.unknown_boot_disk(disk) {
+                (reason, format!("or set install.disk.erase_data = true, or take that disk out {ERASE_ADVICE}"))
             } else {
                 continue;
             };
@@ -136,7 +136,30 @@ impl DiskInventory<'_> {
         if is_named_by_id(disk, filter) {
             return None;
         }
-        data_protection_reason(disk, &self.content(disk))
+        let reason = data_protection_reason(disk, &self.content(disk))?;
+        if self.may_hold_cluster_data(disk) {
+            Some(format!("{reason}, since the data may be a cluster's"))
+        } else if filter.erase_data {
+            None
+        } else {
+            Some(format!("{reason}, unless install.disk.erase_data is true"))
+        }
+    }
+
+    /// Whether `disk` is a data disk of CIAS, or holds only data in a server that has been a node.
+    /// That may be a Ceph OSD, or a file system that an administrator gave to the shared storage.
+    fn may_hold_cluster_data(&self, disk: &Disk) -> bool {
+        let has_been_node = self.disks.iter().any(|other| has_data_disk_label(other) || self.has_installation(other));
+        has_data_disk_label(disk) || (has_been_node && self.holds_only_data(disk))
+    }
+
+    /// Whether `disk` has data, and not even an unknown system.
+    fn holds_only_data(&self, disk: &Disk) -> bool {
+        matches!(self.content(disk), DiskContent::Data(_)) && !content::is_bootable(disk)
+    }
+
+    fn has_installation(&self, disk: &Disk) -> bool {
+        self.inspection(disk).is_some_and(|found| !found.installations.is_empty())
     }
 
     /// The disk to take instead of the first of the sorted `candidates`, and why that is passed over.
@@ -149,26 +172,19 @@ impl DiskInventory<'_> {
     ) -> Option<(&'d Disk, &'static str)> {
         let pick = filter.pick.as_deref()?;
         let (first, others) = candidates.split_first()?;
-        let is_ours = |disk: &Disk| {
-            self.inspection(disk)
-                .is_some_and(|found| !found.installations.is_empty())
-        };
         // Beside the group `pve`, as a power cut leaves it, no other disk can be installed.
-        if pick == "first" || is_ours(first) || content::has_proxmox_group(first) {
+        if pick == "first" || self.has_installation(first) || content::has_proxmox_group(first) {
             return None;
         }
 
         let mut spare = others.to_vec();
-        spare.retain(|disk| is_ours(disk) || self.content(disk).is_expendable());
-        let accepts_small = filter.min_gib.is_some() || self.rules.has_own_priorities;
-        if first.size < MIN_SYSTEM_DISK
-            && !accepts_small
-            && let Some(larger) = spare.iter().find(|disk| disk.size >= MIN_SYSTEM_DISK)
+        spare.retain(|disk| self.has_installation(disk) || self.content(disk).is_expendable());
+        if filter.min_gib.is_none()
+            && let Some((min_size, reason)) = self.rules.preferred_min_size()
+            && first.size < min_size
+            && let Some(larger) = spare.iter().find(|disk| disk.size >= min_size)
         {
-            return Some((
-                *larger,
-                "a Master needs 80 GB; install.disk.min_gib allows less",
-            ));
+            return Some((*larger, reason));
         }
 
         if self.content(first).is_expendable() {
@@ -177,7 +193,7 @@ impl DiskInventory<'_> {
         let equal = spare.into_iter().find(|disk| disk.size == first.size)?;
         Some((
             equal,
-            "it holds a system, and another disk has the same size",
+            "it is not blank, and another disk has the same size",
         ))
     }
 
@@ -240,8 +256,8 @@ impl<'a> DiskChoice<'a> {
 /// Chooses the system disk by `filter`.
 ///
 /// Only its own serial number or world wide name identifies a disk at every boot. Unless the filter
-/// has one, no disk with data is taken, and none at all while another disk is in doubt, since that
-/// may be the one that was meant.
+/// has one, a disk with data is taken only with the user's consent, and none at all while another
+/// disk is in doubt, since that may be the one that was meant.
 pub fn choose_system_disk<'a>(
     inventory: &DiskInventory<'a>,
     filter: &DiskFilter,
@@ -258,9 +274,10 @@ pub fn choose_system_disk<'a>(
         .collect();
 
     // The disks come in the order of their names, and the sort is stable: the pick never varies.
+    // Of equal disks, one with a system is erased before one with only data.
     match filter.pick.as_deref() {
-        Some("smallest") => candidates.sort_by_key(|disk| disk.size),
-        Some("largest") => candidates.sort_by_key(|disk| Reverse(disk.size)),
+        Some("smallest") => candidates.sort_by_key(|disk| (disk.size, inventory.holds_only_data(disk))),
+        Some("largest") => candidates.sort_by_key(|disk| (Reverse(disk.size), inventory.holds_only_data(disk))),
         _ => {}
     }
 
@@ -280,7 +297,7 @@ pub fn choose_system_disk<'a>(
     let doubt = if is_certain {
         None
     } else {
-        inventory.first_doubtful_disk()
+        inventory.first_doubtful_disk(filter)
     };
 
     let is_unambiguous = filter.pick.is_some() || candidates.len() == 1;
@@ -398,6 +415,11 @@ fn data_protection_reason(disk: &Disk, content: &DiskContent) -> Option<String> 
     Some(format!(
         "it holds data and no operating system ({what}): only install.disk.serial{serial_hint} or install.disk.wwn can name it"
     ))
+}
+
+/// Any site's label counts: the site's key, by which its own disks are known, may have been replaced.
+fn has_data_disk_label(disk: &Disk) -> bool {
+    disk.signatures().filter_map(|found| found.label.as_deref()).any(|label| label.starts_with(DATA_LABEL_PREFIX))
 }
 
 /// Why the site's filter leaves the disk out.

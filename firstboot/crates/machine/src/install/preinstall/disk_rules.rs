@@ -7,7 +7,11 @@ use cias_platform::installer::{self, Installer};
 use cias_site::Site;
 
 use crate::facts::disks::{Disk, STANDARD_SECTOR_SIZE, format_gigabytes};
+use crate::facts::minimum::MIN_SYSTEM_DISK;
 use crate::install::system_volume::SystemVolumeLayout;
+
+/// The installer takes less, such as a cache module of 14 GB, but updates would soon fill that.
+const MIN_DISK_FOR_UPDATES: u64 = 16_000_000_000;
 
 /// The demands on one server, as it was booted.
 #[derive(Clone, Copy, Debug)]
@@ -18,7 +22,8 @@ pub struct DiskRules {
     /// The site's `install.swapsize`.
     pub swap_gib: Option<u32>,
     /// The site gives priorities itself, so a server may become Master whatever its disk's size.
-    pub(super) has_own_priorities: bool,
+    has_own_priorities: bool,
+    allows_small_master: bool,
     system_volume: Option<SystemVolumeLayout>,
 }
 
@@ -36,6 +41,7 @@ impl DiskRules {
                     .machine
                     .iter()
                     .any(|entry| entry.priority.is_some()),
+            allows_small_master: site.role.allow_small_master,
             system_volume: SystemVolumeLayout::of(site),
         }
     }
@@ -43,6 +49,17 @@ impl DiskRules {
     /// The rules of the installer whose root is `root`.
     pub(crate) fn of_running_installer(root: &Sysroot, site: &Site) -> Self {
         Self::new(Platform::of(root), is_booted_by_uefi(root), site)
+    }
+
+    /// The size below which a disk is passed over for a larger spare one, and the reason.
+    pub(super) fn preferred_min_size(&self) -> Option<(u64, &'static str)> {
+        if self.has_own_priorities {
+            None
+        } else if self.allows_small_master {
+            Some((MIN_DISK_FOR_UPDATES, "a node should have 16 GB; install.disk.min_gib allows less"))
+        } else {
+            Some((MIN_SYSTEM_DISK, "a Master needs 80 GB; role.allow_small_master allows less"))
+        }
     }
 
     /// Why no system can be installed on `disk`, or boot from it.

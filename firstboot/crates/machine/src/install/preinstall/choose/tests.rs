@@ -591,12 +591,25 @@ fn the_controllers_serial_number_takes_neither_data_nor_a_disk_beside_one_in_dou
     }
 }
 
-/// A disk that is `blank`, or holds `Ubuntu`, a `Proxmox` without our marker, or `ours`.
+/// A disk that is `blank` or `broken`, or holds `files`, `chunks`, an `unknown system`, `Ubuntu`, a
+/// `Proxmox` without our marker, or `ours`.
 fn disk_holding(name: &str, (gib, what): (u64, &str)) -> (Disk, DiskInspection) {
     let mut disk = disk(name, gib);
     let mut inspection = DiskInspection::default();
     let content = match what {
         "blank" => return (disk, inspection),
+        "broken" => {
+            disk.contents = DiskSignatures::Unreadable("I/O error".into());
+            return (disk, inspection);
+        }
+        "files" | "chunks" => {
+            disk.contents = DiskSignatures::Read(vec![Signature {
+                label: (what == "chunks").then(|| "cias-disk1".into()),
+                ..signature(SignatureKind::Ext3)
+            }]);
+            return (disk, inspection);
+        }
+        "unknown system" => signature(SignatureKind::Unknown),
         "Ubuntu" => {
             inspection.operating_system = Some(what.into());
             signature(SignatureKind::Ext4)
@@ -625,7 +638,11 @@ fn a_used_or_small_disk_is_passed_over_only_if_that_erases_no_other_system() {
     let smallest = "pick = 'smallest'";
     let with_minimum = "pick = 'smallest'\nmin_gib = 8";
     let with_priority = "pick = 'smallest'\n[role]\npriority = 50";
+    let any_size = "pick = 'smallest'\n[role]\nallow_small_master = true";
     for (rule, sda, sdb, wanted) in [
+        (any_size, (60, "blank"), (1863, "blank"), "sda"),
+        (any_size, (13, "blank"), (60, "blank"), "sdb"),
+        (smallest, (60, "blank"), (1863, "blank"), "sdb"),
         (smallest, (500, "Ubuntu"), (500, "blank"), "sdb"),
         ("pick = 'largest'", (500, "Ubuntu"), (500, "blank"), "sdb"),
         ("pick = 'first'", (500, "Ubuntu"), (500, "blank"), "sda"),
@@ -653,5 +670,31 @@ fn a_used_or_small_disk_is_passed_over_only_if_that_erases_no_other_system() {
         let choice = choose_system_disk(&inventory, &site.install.disk);
         assert_eq!(choice.disk.unwrap().name, wanted, "{rule} {sda:?} {sdb:?}");
         assert_eq!(choice.table[0].contains("passed over"), wanted == "sdb");
+    }
+}
+
+#[test]
+fn consent_erases_any_data_but_a_clusters() {
+    for (sda, sdb, without_consent, with_consent) in [
+        ((120, "unknown system"), (500, "blank"), None, Some("sda")),
+        ((120, "unknown system"), (500, "chunks"), None, Some("sda")),
+        ((120, "blank"), (500, "unknown system"), None, Some("sda")),
+        ((120, "files"), (500, "blank"), Some("sdb"), Some("sda")),
+        ((500, "files"), (500, "blank"), Some("sdb"), Some("sdb")),
+        ((500, "files"), (500, "unknown system"), None, Some("sdb")),
+        ((120, "chunks"), (500, "blank"), Some("sdb"), Some("sdb")),
+        ((120, "files"), (500, "ours"), Some("sdb"), Some("sdb")),
+        ((120, "files"), (500, "chunks"), None, None),
+        ((120, "broken"), (500, "files"), None, None),
+    ] {
+        let inspections = [disk_holding("sda", sda), disk_holding("sdb", sdb)];
+        let disks = inspections.clone().map(|(disk, _)| disk);
+        let inventory = DiskInventory { inspections: &inspections, ..inventory(&disks) };
+        for (erase_data, wanted) in [(false, without_consent), (true, with_consent)] {
+            let filter = DiskFilter { erase_data, ..picking("smallest") };
+            let choice = choose_system_disk(&inventory, &filter);
+            let chosen = choice.disk.map(|disk| disk.name.as_str());
+            assert_eq!(chosen, wanted, "{erase_data} {sda:?} {sdb:?}");
+        }
     }
 }
