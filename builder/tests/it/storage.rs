@@ -213,6 +213,9 @@ fn each_package_suits_dpkg_1_16_and_carries_its_licences_and_its_source() {
             .map(|entry| entry.unwrap().file_name().into_string().unwrap())
             .collect();
 
+        // A point release of Debian removes such a file from the mirrors.
+        assert!(!archives.iter().any(|name| name.contains(".debian.")), "{archives:?}");
+
         for source in sources {
             assert!(licences.contains(&format!("==== {source}\n")), "{source}");
             assert!(

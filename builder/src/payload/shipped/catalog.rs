@@ -26,7 +26,8 @@ pub(crate) const COMMON_RECIPE: EmbeddedFile = embedded!("recipes/common.sh");
 /// Says how to compile the programs again from the source that a package carries.
 pub(crate) const SOURCE_README: EmbeddedFile = embedded!("README");
 
-/// A file of one of Debian's source packages.
+/// Upstream's archive in one of Debian's source packages. Debian's own part of such a package must
+/// not be used: it leaves the mirrors when a point release revises the package.
 #[derive(Debug)]
 pub(crate) struct SourceArchive {
     /// The path on a Debian mirror.
@@ -47,20 +48,11 @@ pub(crate) struct UpstreamSource {
     /// The name of Debian's source package.
     pub(crate) name: &'static str,
     pub(crate) upstream: SourceArchive,
-    /// Debian's packaging, if its patches are needed.
-    pub(crate) debian: Option<SourceArchive>,
-    /// Our patches, which are applied after Debian's.
     pub(crate) patches: &'static [EmbeddedFile],
     /// The script that compiles the source.
     pub(crate) recipe: EmbeddedFile,
     /// The files of the release that state its licence.
     pub(crate) licence_files: &'static [&'static str],
-}
-
-impl UpstreamSource {
-    pub(crate) fn archives(&self) -> impl Iterator<Item = &SourceArchive> {
-        std::iter::once(&self.upstream).chain(&self.debian)
-    }
 }
 
 const ZLIB_SOURCE: UpstreamSource = UpstreamSource {
@@ -69,22 +61,18 @@ const ZLIB_SOURCE: UpstreamSource = UpstreamSource {
         pool_path: "pool/main/z/zlib/zlib_1.3.dfsg+really1.3.1.orig.tar.gz",
         sha256: "60dd315c07f616887caa029408308a018ace66e3d142726a97db164b3b8f69fb",
     },
-    debian: None,
     patches: &[],
     recipe: embedded!("recipes/zlib.sh"),
     licence_files: &["LICENSE"],
 };
 
+/// Debian's patches of this version concern programs that set `want_ext`, which mfsmount does not.
 const FUSE_SOURCE: UpstreamSource = UpstreamSource {
     name: "fuse3",
     upstream: SourceArchive {
         pool_path: "pool/main/f/fuse3/fuse3_3.17.2.orig.tar.gz",
         sha256: "3d932431ad94e86179e5265cddde1d67aa3bb2fb09a5bd35c641f86f2b5ed06f",
     },
-    debian: Some(SourceArchive {
-        pool_path: "pool/main/f/fuse3/fuse3_3.17.2-3.debian.tar.xz",
-        sha256: "eaf7a177761ae8bf99ea97619f2cccf83f169b4f000e17b6106834e69456b5a2",
-    }),
     patches: &[embedded!("patches/fuse3/01-direct-enable.patch")],
     recipe: embedded!("recipes/fuse3.sh"),
     licence_files: &["LICENSE", "LGPL2.txt"],
@@ -96,7 +84,6 @@ const MOOSEFS_SOURCE: UpstreamSource = UpstreamSource {
         pool_path: "pool/main/m/moosefs/moosefs_4.57.5.orig.tar.xz",
         sha256: "43ba516dad7a340b4a348a29e7977350be66dde82e7afde6479c30ee5e2388b9",
     },
-    debian: None,
     patches: &[
         embedded!("patches/moosefs/01-no-entry-invalidation-on-2.6.patch"),
         embedded!("patches/moosefs/02-keep-auth-code-secret.patch"),
@@ -138,7 +125,6 @@ const KEEPALIVED_SOURCE: UpstreamSource = UpstreamSource {
         pool_path: "pool/main/k/keepalived/keepalived_2.2.7.orig.tar.gz",
         sha256: "c61940d874154a560a54627ecf7ef47adebdf832164368d10bf242a4d9b7d49d",
     },
-    debian: None,
     patches: &[embedded!("patches/keepalived/01-no-openssl.patch")],
     recipe: embedded!("recipes/keepalived.sh"),
     licence_files: &["COPYING"],
@@ -150,7 +136,6 @@ const IPTABLES_SOURCE: UpstreamSource = UpstreamSource {
         pool_path: "pool/main/i/iptables/iptables_1.8.11.orig.tar.xz",
         sha256: "d87303d55ef8c92bcad4dd3f978b26d272013642b029425775f5bad1009fe7b2",
     },
-    debian: None,
     patches: &[embedded!(
         "patches/iptables/01-no-warning-about-older-revisions.patch"
     )],
@@ -253,7 +238,7 @@ impl ShippedPackage {
         ];
 
         for source in definition.sources {
-            parts.extend(source.archives().map(|archive| archive.sha256));
+            parts.push(source.upstream.sha256);
             parts.extend(source.patches.iter().map(|patch| patch.text));
             parts.extend(source.licence_files);
             parts.push(source.recipe.text);

@@ -27,7 +27,7 @@ pub(crate) fn require_build_tools() -> Result<()> {
     })
 }
 
-/// Compiles `source` in `work`/NAME from its archives in `archives`. Programs end up in
+/// Compiles `source` in `work`/NAME from its archive in `archives`. Programs end up in
 /// `work`/installed. If the recipe fails, its output is kept in `log`.
 pub(crate) fn compile(
     runner: &dyn Runner,
@@ -39,31 +39,17 @@ pub(crate) fn compile(
     let tree = work.join(source.name);
     std::fs::create_dir(&tree).with_context(|| format!("creating {}", tree.display()))?;
 
-    let unpack = |file_name: &str, options: &[&str]| {
-        let archive = archives.join(file_name).display().to_string();
-        let call =
-            command_in(&tree, "tar").args(["--extract", "--no-same-owner", "--file", &archive]);
-        runner.run(&call.args(options.iter().copied()))
-    };
-    unpack(source.upstream.file_name(), &["--strip-components=1"])?;
+    let archive = archives.join(source.upstream.file_name()).display().to_string();
+    let unpack = command_in(&tree, "tar")
+        .args(["--extract", "--no-same-owner", "--strip-components=1"])
+        .args(["--file", &archive]);
+    runner.run(&unpack)?;
 
-    let mut patches = Vec::new();
-    if let Some(debian) = &source.debian {
-        unpack(debian.file_name(), &[])?;
-        patches = debian_patches(&tree.join("debian/patches"))?;
-    }
-
-    patches.extend(
-        source
-            .patches
-            .iter()
-            .map(|patch| patch.text.as_bytes().to_vec()),
-    );
-    for patch in patches {
+    for patch in source.patches {
         runner.run(
             &command_in(&tree, "patch")
                 .args(["--batch", "--strip=1"])
-                .stdin(patch),
+                .stdin(patch.text),
         )?;
     }
 
@@ -100,21 +86,6 @@ fn command_in(directory: &Path, program: &str) -> Command {
             &directory.display().to_string(),
             program,
         ])
-}
-
-/// The patches that the file `series` in `directory` lists, in its order.
-fn debian_patches(directory: &Path) -> Result<Vec<Vec<u8>>> {
-    let read = |name: &str| {
-        let path = directory.join(name);
-        std::fs::read(&path).with_context(|| format!("reading {}", path.display()))
-    };
-
-    let series = String::from_utf8(read("series")?)?;
-    series
-        .lines()
-        .filter(|line| !line.is_empty() && !line.starts_with('#'))
-        .map(read)
-        .collect()
 }
 
 fn write_embedded_file(work: &Path, file: EmbeddedFile) -> Result<()> {

@@ -48,14 +48,12 @@ pub fn pack(shipped: ShippedPackage, work: &Path, archives: &Path) -> Result<Vec
     for source in definition.sources {
         recipes.push(source.recipe);
         recipes.extend(source.patches);
-        for archive in source.archives() {
-            let name = archive.file_name();
-            package.add(
-                &format!("{documents}/source/{name}"),
-                0o644,
-                FileContent::File(archives.join(name)),
-            );
-        }
+        let name = source.upstream.file_name();
+        package.add(
+            &format!("{documents}/source/{name}"),
+            0o644,
+            FileContent::File(archives.join(name)),
+        );
     }
     for file in recipes {
         package.add(

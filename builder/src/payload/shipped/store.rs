@@ -104,11 +104,8 @@ fn download_and_compile(
     let archives = cache.join("sources");
     std::fs::create_dir_all(&archives)
         .with_context(|| format!("creating {}", archives.display()))?;
-    for archive in sources
-        .iter()
-        .flat_map(super::catalog::UpstreamSource::archives)
-    {
-        download::fetch_source_archive(&runner, archive, mirror, &archives)?;
+    for source in sources {
+        download::fetch_source_archive(&runner, &source.upstream, mirror, &archives)?;
     }
 
     // The cache may be below a home directory with blanks in its name, which makefiles cannot
