@@ -3,6 +3,7 @@
 
 use std::path::Path;
 
+use cias_platform::release::NEWEST_KNOWN_MINOR;
 use cias_site::escape_invisible;
 
 use super::{IsoFamily, SUPPORTED_RELEASES, squashfs_family};
@@ -17,19 +18,19 @@ const RELEASE_FILES: [&str; 2] = ["/.cd-info", "/.disk/info"];
 /// The largest such file that is read, in bytes.
 const RELEASE_FILE_LIMIT: u64 = 4096;
 
-/// An ISO of Proxmox that is neither Proxmox VE 3.2 nor 9.
+/// An ISO of Proxmox that is neither Proxmox VE 3.2 nor a known release of 9.
 pub(crate) struct OtherVersionIso {
     /// Names the ISO's version, and the one that is needed.
     pub(crate) message: String,
-    /// Whether `build` accepts the ISO anyway: another release of Proxmox VE 3 that passes all
-    /// probes.
+    /// Whether `build` accepts the ISO anyway: a newer release of Proxmox VE 9, or another release
+    /// of Proxmox VE 3 that passes all probes.
     pub(crate) is_buildable: bool,
 }
 
 impl OtherVersionIso {
-    /// Identifies the ISO at `path`. `None` for Proxmox VE 3.2 and 9, for an ISO that `build` made,
-    /// and for a file that can't be identified, because the command itself reports what is wrong
-    /// with that.
+    /// Identifies the ISO at `path`. `None` for a known release, for an ISO of Proxmox VE 3 that
+    /// `build` made, and for a file that can't be identified, because the command itself reports
+    /// what is wrong with that.
     pub(crate) fn identify(path: &Path) -> Option<Self> {
         let is_needed = |directory: &str| {
             [
@@ -41,18 +42,28 @@ impl OtherVersionIso {
             .contains(&directory)
         };
         let image = IsoImage::open_partially(path, &is_needed).ok()?;
-        if image.get(manifest::MANIFEST_PATH).is_some() || is_pve_9(&image) {
+        let name = product_and_release(&image)?;
+        let shown = escape_invisible(&path.display().to_string());
+        if is_pve_9(&image) {
+            let minor: u32 = name.rsplit_once('.')?.1.parse().ok()?;
+            return (minor > NEWEST_KNOWN_MINOR).then(|| Self {
+                message: format!(
+                    "{shown} is {name}, which is newer than 9.{NEWEST_KNOWN_MINOR}, the last release \
+                     that this cias-builder knows: it should work, but install one spare server first"
+                ),
+                is_buildable: true,
+            });
+        }
+        if image.get(manifest::MANIFEST_PATH).is_some() {
             return None;
         }
 
-        let name = product_and_release(&image)?;
         let is_live_root = squashfs_family(&image).is_none();
         let is_pve_3 = is_live_root && name.starts_with("Proxmox VE 3.");
         if is_live_root && name == "Proxmox VE 3.2" {
             return None;
         }
 
-        let shown = escape_invisible(&path.display().to_string());
         let is_buildable = is_pve_3 && passes_probes(path);
         let sentence = if is_buildable {
             format!("{shown} is {name}, and cias-builder is made for {SUPPORTED_RELEASES}")

@@ -181,3 +181,21 @@ fn a_hole_in_a_squashfs_or_in_the_initrd() {
         assert_refused(&bench, &bench.build("out.iso", &[]), 3, "", &before);
     }
 }
+
+#[test]
+fn a_release_newer_than_the_known_ones_is_accepted_with_a_note() {
+    for (release, notes) in [("9.2", 0), ("9.3", 1), ("9.10", 1)] {
+        let info = format!("RELEASE='{release}'\nPRODUCT='pve'\n");
+        let bench = bench_with(|tree| put(&tree.iso, ".cd-info", 0o644, info.as_bytes()));
+        let note = format!("in.iso is Proxmox VE {release}, which is newer than 9.2");
+        for output in [
+            run(&bench, "inspect --without keepalived in.iso"),
+            run(&bench, "check --without keepalived --iso in.iso site.toml"),
+            bench.build("out.iso", &[]),
+        ] {
+            let stderr = String::from_utf8_lossy(&output.stderr);
+            assert!(output.status.success(), "{stderr}");
+            assert_eq!(stderr.matches(&note).count(), notes, "{stderr}");
+        }
+    }
+}

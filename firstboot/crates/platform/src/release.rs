@@ -5,7 +5,7 @@ use cias_host::system::Sysroot;
 use crate::Platform;
 
 /// The newest 9.x that docs/dev/facts-pve-9.md describes.
-const NEWEST_KNOWN_MINOR: u32 = 2;
+pub const NEWEST_KNOWN_MINOR: u32 = 2;
 
 /// How well this program knows a version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -12,7 +12,7 @@ pub const NAS_MOUNT_DIR: &str = "/mnt/pve/";
 pub const LOCAL_STORAGE_PATH: &str = "/var/lib/vz";
 
 /// Types of storage that all nodes reach, although they do not say `shared`.
-const SHARED_STORAGE_TYPES: [&str; 10] = [
+const SHARED_STORAGE_TYPES: [&str; 11] = [
     "cephfs",
     "cifs",
     "pbs",
@@ -20,6 +20,7 @@ const SHARED_STORAGE_TYPES: [&str; 10] = [
     "glusterfs",
     "iscsi",
     "iscsidirect",
+    "nvmeof",
     "rbd",
     "sheepdog",
     "zfs",

@@ -34,7 +34,7 @@ pub(super) fn read(
         "nodes" => list(section, name, values::dns_label),
         "port" => number(1..=65535),
         "maxfiles" => number(0..=365),
-        "max-protected-backups" => number(-1..=65535),
+        "max-protected-backups" | "fast-io-fail-tmo" => number(-1..=65535),
         "saferemove-stepsize" => number(1..=32),
         "server" => section.text(name, server),
         "path" | "export" | "subdir" | "mountpoint" | "zfs-base-path" => section.text(name, path),

@@ -69,6 +69,7 @@ pub static PVE9_STORAGE_TYPES: &[StorageType] = &[
     row("nfs", "server export", PVE9_FILES,
         "content-dirs prune-backups max-protected-backups options format create-base-path \
          create-subdirs bwlimit preallocation snapshot-as-volume-chain"),
+    row("nvmeof", "subsysnqn portals", "images none", "fast-io-fail-tmo bwlimit"),
     row("pbs", "server datastore", "backup none",
         "namespace port username prune-backups max-protected-backups fingerprint"),
     row("rbd", "", "images rootdir", "monhost pool data-pool namespace username krbd bwlimit"),

@@ -14,6 +14,8 @@ const PVESM_OPTIONS: &[&str] = &[
     "-saferemove_throughput", "-server", "-share", "-shared", "-skip-cert-verification",
     "-smbversion", "-snapshot-as-volume-chain", "-sparse", "-subdir", "-tagged_only", "-target",
     "-thinpool", "-username", "-vgname", "-zfs-base-path",
+    // For the type nvmeof (docs/dev/facts-pve-9.md 1.1).
+    "-fast-io-fail-tmo", "-portals", "-subsysnqn",
 ];
 
 pub(super) const ROWS: &[ProgramSpec] = &[
