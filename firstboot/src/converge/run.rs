@@ -121,10 +121,14 @@ fn run_stages(
             ErrorClass::TryLater => WorkProgress::Waiting,
             _ => WorkProgress::Failed,
         };
+        // This reason would be shown only once the identity is settled, when it is no longer true.
+        let waits_for_identity = stage == BootStage::Provision
+            && progress == WorkProgress::Waiting
+            && !journal.state().has_identity();
         journal.update(|state| {
             let record = state.stage_mut(stage.name());
             record.progress = progress;
-            record.reason = Some(format!("{error:#}"));
+            record.reason = (!waits_for_identity).then(|| format!("{error:#}"));
         })?;
         return Err(error);
     }

@@ -124,7 +124,7 @@ impl<'a> StepObserver<'a> {
     fn reason(&self, thread_dir: &Path) -> String {
         let activity = self.activity();
         let obstacle = match activity.commands.first() {
-            Some(command) => Some(format!("it waits for the command `{command}`")),
+            Some(command) => Some(format!("it is running `{command}`")),
             None => self
                 .system
                 .root

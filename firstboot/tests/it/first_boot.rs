@@ -268,6 +268,17 @@ fn small_hardware_is_a_warning_unless_the_site_accepts_it() {
 }
 
 #[test]
+fn a_settled_node_no_longer_asks_for_its_identity() {
+    let node = Node::new("fresh-node", PINNED_FOUNDER);
+    node.assert_exit(6, &["run", "--stage", "provision"]);
+    node.assert_exit(0, &["run", "--stage", "identity"]);
+
+    let status: serde_json::Value = node.json(&["status"]);
+    assert_eq!(status["stage"], "provision");
+    assert!(status["error"].is_null(), "{status}");
+}
+
+#[test]
 fn facts_are_json_and_name_what_a_master_would_lack() {
     let node = Node::new("fresh-node", PINNED_FOUNDER);
     let facts: serde_json::Value = node.json(&["facts"]);

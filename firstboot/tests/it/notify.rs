@@ -361,7 +361,7 @@ fn a_step_that_hangs_in_a_command_is_named_by_status_doctor_and_one_mail() {
         node.prepend_to_stub("hostname", "until [ -e $ROOT/go ]; do /bin/sleep 0.5; done");
     });
     let node = &server.node;
-    let wanted = "it waits for the command `hostname ";
+    let wanted = "it is running `hostname ";
     let printed = |command| String::from_utf8(node.cias(&[command], &[]).stdout).unwrap();
 
     until("the slow step", || {
