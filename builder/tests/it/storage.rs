@@ -214,7 +214,10 @@ fn each_package_suits_dpkg_1_16_and_carries_its_licences_and_its_source() {
             .collect();
 
         // A point release of Debian removes such a file from the mirrors.
-        assert!(!archives.iter().any(|name| name.contains(".debian.")), "{archives:?}");
+        assert!(
+            !archives.iter().any(|name| name.contains(".debian.")),
+            "{archives:?}"
+        );
 
         for source in sources {
             assert!(licences.contains(&format!("==== {source}\n")), "{source}");

@@ -66,7 +66,9 @@ fn ordered_steps(
     if let Some(relay) = MailRelayStep::new(site) {
         steps.push(Box::new(relay));
     }
-    steps.push(Box::new(HardwareCheckStep { accepts_small_server: site.role.allow_small_master || site.role.priority.is_some() }));
+    steps.push(Box::new(HardwareCheckStep {
+        accepts_small_server: site.role.allow_small_master || site.role.priority.is_some(),
+    }));
     if !defers_disks {
         steps.push(Box::new(DataDisks::new(site)));
     }
@@ -149,7 +151,11 @@ impl Step for HardwareCheckStep {
 
     fn check(&self, system: &System) -> Result<StepFinding> {
         let hardware = Hardware::read(&system.root);
-        let shortfalls = if self.accepts_small_server { Vec::new() } else { minimum::check_server(&system.root, &hardware)? };
+        let shortfalls = if self.accepts_small_server {
+            Vec::new()
+        } else {
+            minimum::check_server(&system.root, &hardware)?
+        };
         let unknown_release = hardware
             .pve_version
             .and_then(|version| release::describe_unknown(&system.root, &version));

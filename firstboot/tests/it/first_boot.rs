@@ -259,8 +259,15 @@ fn bad_input_and_usage_have_their_exit_codes() {
 
 #[test]
 fn small_hardware_is_a_warning_unless_the_site_accepts_it() {
-    for (key, warns) in [("", true), ("allow_small_master = true", false), ("priority = 50", false)] {
-        let node = Node::new("fresh-node", &PINNED_FOUNDER.replace("[role]", &format!("[role]\n{key}")));
+    for (key, warns) in [
+        ("", true),
+        ("allow_small_master = true", false),
+        ("priority = 50", false),
+    ] {
+        let node = Node::new(
+            "fresh-node",
+            &PINNED_FOUNDER.replace("[role]", &format!("[role]\n{key}")),
+        );
         std::fs::write(node.path("proc/meminfo"), "MemTotal: 2048000 kB\n").unwrap();
         let (plan, _) = node.assert_exit(0, &["plan"]);
         assert_eq!(plan.contains("below the hardware minimum"), warns, "{plan}");

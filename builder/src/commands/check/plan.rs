@@ -475,7 +475,11 @@ fn describe_priority(site: &Site) -> String {
     if let Some(priority) = site.role.priority {
         return priority.to_string();
     }
-    let otherwise = if site.role.allow_small_master { "less" } else { "0 (never Master)" };
+    let otherwise = if site.role.allow_small_master {
+        "less"
+    } else {
+        "0 (never Master)"
+    };
     format!("{DEFAULT_PRIORITY}, or {otherwise} without {MASTER_MINIMUM_HARDWARE}")
 }
 

@@ -64,7 +64,11 @@ impl SystemDiskRule {
 
     /// Whether the user consents to erasing data. Nobody is asked if the rule names the disk by its
     /// own number, since that disk is erased anyway.
-    pub(crate) fn resolve_consent(&self, questions: &Prompter, given: Option<&str>) -> Result<bool> {
+    pub(crate) fn resolve_consent(
+        &self,
+        questions: &Prompter,
+        given: Option<&str>,
+    ) -> Result<bool> {
         if given.is_none() && matches!(self, Self::Filter("serial" | "wwn", _)) {
             return Ok(false);
         }

@@ -39,7 +39,10 @@ pub(crate) fn compile(
     let tree = work.join(source.name);
     std::fs::create_dir(&tree).with_context(|| format!("creating {}", tree.display()))?;
 
-    let archive = archives.join(source.upstream.file_name()).display().to_string();
+    let archive = archives
+        .join(source.upstream.file_name())
+        .display()
+        .to_string();
     let unpack = command_in(&tree, "tar")
         .args(["--extract", "--no-same-owner", "--strip-components=1"])
         .args(["--file", &archive]);

@@ -143,11 +143,7 @@ mod tests {
             (any_size, &weak[..1], (true, 30, "")),
             (any_size, &weak[..], (true, 20, "")),
             ("", &weak[..0], (true, 50, "")),
-            (
-                "",
-                &weak[..],
-                (false, 0, too_small.as_str()),
-            ),
+            ("", &weak[..], (false, 0, too_small.as_str())),
             ("[role]\npriority = 20\n", &weak, (true, 20, "")),
             (
                 "[role]\npriority = 0\n",

@@ -164,7 +164,9 @@ mod tests {
     fn an_allowed_small_server_ranks_below_a_sufficient_one_at_any_address() {
         let priorities = |is_weak| -> BTreeSet<u8> {
             let more = "[role]\nallow_small_master = true\n";
-            (1..=99).map(|pos| priority_of(more, "S", [10, 254, 1, pos], is_weak)).collect()
+            (1..=99)
+                .map(|pos| priority_of(more, "S", [10, 254, 1, pos], is_weak))
+                .collect()
         };
         assert_eq!(priorities(true), (21..=30).collect());
         assert_eq!(priorities(false), (31..=50).collect());

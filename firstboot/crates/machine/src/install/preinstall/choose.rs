@@ -70,8 +70,15 @@ impl DiskInventory<'_> {
         for disk in internal_disks {
             let (reason, remedy) = if let Some(fault) = self.fault(disk) {
                 (fault, REPAIR_ADVICE.to_owned())
-            } else if !filter.erase_data && let Some(reason) = self.unknown_boot_disk(disk) {
-                (reason, format!("or set install.disk.erase_data = true, or take that disk out {ERASE_ADVICE}"))
+            } else if !filter.erase_data
+                && let Some(reason) = self.unknown_boot_disk(disk)
+            {
+                (
+                    reason,
+                    format!(
+                        "or set install.disk.erase_data = true, or take that disk out {ERASE_ADVICE}"
+                    ),
+                )
             } else {
                 continue;
             };
@@ -149,7 +156,10 @@ impl DiskInventory<'_> {
     /// Whether `disk` is a data disk of CIAS, or holds only data in a server that has been a node.
     /// That may be a Ceph OSD, or a file system that an administrator gave to the shared storage.
     fn may_hold_cluster_data(&self, disk: &Disk) -> bool {
-        let has_been_node = self.disks.iter().any(|other| has_data_disk_label(other) || self.has_installation(other));
+        let has_been_node = self
+            .disks
+            .iter()
+            .any(|other| has_data_disk_label(other) || self.has_installation(other));
         has_data_disk_label(disk) || (has_been_node && self.holds_only_data(disk))
     }
 
@@ -159,7 +169,8 @@ impl DiskInventory<'_> {
     }
 
     fn has_installation(&self, disk: &Disk) -> bool {
-        self.inspection(disk).is_some_and(|found| !found.installations.is_empty())
+        self.inspection(disk)
+            .is_some_and(|found| !found.installations.is_empty())
     }
 
     /// The disk to take instead of the first of the sorted `candidates`, and why that is passed over.
@@ -191,10 +202,7 @@ impl DiskInventory<'_> {
             return None;
         }
         let equal = spare.into_iter().find(|disk| disk.size == first.size)?;
-        Some((
-            equal,
-            "it is not blank, and another disk has the same size",
-        ))
+        Some((equal, "it is not blank, and another disk has the same size"))
     }
 
     /// Why no disk was chosen, and what to do about it.
@@ -276,8 +284,12 @@ pub fn choose_system_disk<'a>(
     // The disks come in the order of their names, and the sort is stable: the pick never varies.
     // Of equal disks, one with a system is erased before one with only data.
     match filter.pick.as_deref() {
-        Some("smallest") => candidates.sort_by_key(|disk| (disk.size, inventory.holds_only_data(disk))),
-        Some("largest") => candidates.sort_by_key(|disk| (Reverse(disk.size), inventory.holds_only_data(disk))),
+        Some("smallest") => {
+            candidates.sort_by_key(|disk| (disk.size, inventory.holds_only_data(disk)));
+        }
+        Some("largest") => {
+            candidates.sort_by_key(|disk| (Reverse(disk.size), inventory.holds_only_data(disk)));
+        }
         _ => {}
     }
 
@@ -419,7 +431,9 @@ fn data_protection_reason(disk: &Disk, content: &DiskContent) -> Option<String> 
 
 /// Any site's label counts: the site's key, by which its own disks are known, may have been replaced.
 fn has_data_disk_label(disk: &Disk) -> bool {
-    disk.signatures().filter_map(|found| found.label.as_deref()).any(|label| label.starts_with(DATA_LABEL_PREFIX))
+    disk.signatures()
+        .filter_map(|found| found.label.as_deref())
+        .any(|label| label.starts_with(DATA_LABEL_PREFIX))
 }
 
 /// Why the site's filter leaves the disk out.

@@ -56,9 +56,15 @@ impl DiskRules {
         if self.has_own_priorities {
             None
         } else if self.allows_small_master {
-            Some((MIN_DISK_FOR_UPDATES, "a node should have 16 GB; install.disk.min_gib allows less"))
+            Some((
+                MIN_DISK_FOR_UPDATES,
+                "a node should have 16 GB; install.disk.min_gib allows less",
+            ))
         } else {
-            Some((MIN_SYSTEM_DISK, "a Master needs 80 GB; role.allow_small_master allows less"))
+            Some((
+                MIN_SYSTEM_DISK,
+                "a Master needs 80 GB; role.allow_small_master allows less",
+            ))
         }
     }
 

@@ -689,9 +689,15 @@ fn consent_erases_any_data_but_a_clusters() {
     ] {
         let inspections = [disk_holding("sda", sda), disk_holding("sdb", sdb)];
         let disks = inspections.clone().map(|(disk, _)| disk);
-        let inventory = DiskInventory { inspections: &inspections, ..inventory(&disks) };
+        let inventory = DiskInventory {
+            inspections: &inspections,
+            ..inventory(&disks)
+        };
         for (erase_data, wanted) in [(false, without_consent), (true, with_consent)] {
-            let filter = DiskFilter { erase_data, ..picking("smallest") };
+            let filter = DiskFilter {
+                erase_data,
+                ..picking("smallest")
+            };
             let choice = choose_system_disk(&inventory, &filter);
             let chosen = choice.disk.map(|disk| disk.name.as_str());
             assert_eq!(chosen, wanted, "{erase_data} {sda:?} {sdb:?}");
