@@ -109,6 +109,7 @@ fn site_template(given: &SiteAnswers) -> String {
         &format!("keyboard = \"{}\"", given.keyboard),
     );
     if given.storage.uses_moosefs() {
+        site = set_unless_default(&site, "closed", "closed = true");
         site = set_unless_default(
             &site,
             "trash_time",
@@ -283,6 +284,14 @@ mod tests {
             assert_eq!(json(&shorten(&full)), json(&full), "{gateway}");
             assert_eq!(json(&uncommented(&full, "# ")), json(&full), "{gateway}");
         }
+    }
+
+    #[test]
+    fn the_storage_of_a_new_site_is_closed_and_that_of_a_file_without_the_key_open() {
+        let text = render(&complete(), None).unwrap().0;
+        let is_closed = |text: &str| cias_site::from_text(text).unwrap().moosefs.is_closed();
+        assert!(is_closed(&text));
+        assert!(!is_closed(&text.replace("\nclosed = true\n", "\n")));
     }
 
     #[test]

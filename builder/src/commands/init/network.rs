@@ -136,12 +136,6 @@ impl SiteAddresses {
         self.chosen = Some((range, vip));
     }
 
-    /// The comment with the default of `moosefs.networks`, if a node has `address`.
-    fn mounts_comment(&self, address: Ipv4Addr) -> String {
-        let network = Network::containing(address, self.lan().prefix.max(16));
-        format!("# networks = [\"{network}\"]")
-    }
-
     /// The router's /24, unless the servers are in it, and so presumably their guests.
     pub(crate) fn router_network(&self) -> Option<Network> {
         let network = Network::containing(self.gateway.address, 24);
@@ -168,7 +162,6 @@ impl SiteAddresses {
                 ("vip", format!("vip = \"{vip}\"")),
                 ("rows", format!("addresses = \"{range}\"")),
                 ("name_pattern", "# name_pattern = \"pve{pos}\"".to_owned()),
-                ("networks", self.mounts_comment(range.first)),
             ]);
             let advice = "# Keep these addresses and network.vip out of the router's DHCP pool";
             site = replace_line(&site, "# Nodes get ", advice);
@@ -190,7 +183,6 @@ impl SiteAddresses {
                 ("founder", format!("founder = \"{founder}\"")),
                 ("rows", format!("rows = \"{row}..{row}\"")),
                 ("positions", format!("positions = \"{first}..{last}\"")),
-                ("networks", self.mounts_comment(*founder)),
             ]);
             site = site.replace("10.254.ROW.POSITION", &format!("{a}.{b}.ROW.POSITION"));
         }

@@ -420,10 +420,23 @@ pub struct MoosefsConfig {
     pub goal: u8,
     /// How long deleted files are kept, in seconds.
     pub trash_time: u32,
-    /// Hosts that may mount.
+    /// `None` if the administrator has not decided, which means open.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub closed: Option<bool>,
+    /// The machines besides the nodes that may reach closed storage.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub clients: Vec<Network>,
+    /// Hosts that may mount open storage.
     pub networks: Vec<Network>,
     /// Whether the web view (port 9425), which has no login, may be reached from the WAN.
     pub wan_web_view: bool,
+}
+
+impl MoosefsConfig {
+    /// Whether only the nodes and the `clients` may reach the storage, and only with a password.
+    pub fn is_closed(&self) -> bool {
+        self.closed == Some(true)
+    }
 }
 
 /// `[master]`

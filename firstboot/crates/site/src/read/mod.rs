@@ -429,6 +429,10 @@ fn moosefs(section: &TableReader, nodes: Network) -> MoosefsConfig {
         enable: section.flag_or_default("enable"),
         goal: section.number_or_default("goal", 1..=9),
         trash_time: section.number_or_default("trash_time", 0..=31_536_000),
+        closed: section.flag("closed"),
+        clients: section
+            .text_list("clients", Disclosure::Value, values::client_network)
+            .unwrap_or_default(),
         networks: section
             .text_list("networks", Disclosure::Value, values::network)
             .unwrap_or_else(|| vec![nodes]),

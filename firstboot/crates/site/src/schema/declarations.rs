@@ -335,8 +335,15 @@ pub static SITE_KEYS: &[SiteKey] = &[
     key("moosefs.trash_time", AtOnce,
         "seconds for which deleted files are kept; `init` writes 3600")
         .with_default(Number(86_400)),
+    key("moosefs.closed", AtOnce,
+        "whether [only the nodes and `clients`](../how-to/close-the-storage.md) reach MooseFS, and \
+         need a password; `init` writes true. Without the key it is open, which `cias doctor` reports")
+        .since("0.4.0"),
+    key("moosefs.clients", AtOnce,
+        "addresses or networks besides the nodes that may reach closed storage; by default none")
+        .since("0.4.0"),
     key("moosefs.networks", AtOnce,
-        "networks that may mount MooseFS; by default `network.lan`, or the founder's /16 in a \
+        "networks that may mount open storage; by default `network.lan`, or the founder's /16 in a \
          wider LAN")
         .with_default(List(&["10.254.0.0/16"])),
     key("moosefs.wan_web_view", AtOnce,

@@ -11,6 +11,7 @@ impl SiteValidator<'_> {
         self.warn_about_too_many_servers();
         self.warn_about_hosts_in_zentyals_zone();
         self.warn_about_gateway_without_moosefs();
+        self.warn_about_unused_storage_clients();
     }
 
     /// The gateway VM's backups go to `MooseFS`.
@@ -46,6 +47,23 @@ impl SiteValidator<'_> {
     }
 
     /// With an empty list, nobody can join.
+    fn warn_about_unused_storage_clients(&self) {
+        let (key, consequence) = if self.site.moosefs.is_closed() {
+            (
+                "moosefs.networks",
+                "it admits nobody to closed storage: name the machines besides the nodes in moosefs.clients",
+            )
+        } else {
+            (
+                "moosefs.clients",
+                "it has no effect while the storage is open: set moosefs.closed = true",
+            )
+        };
+        if self.findings.is_set(key) {
+            self.findings.warn(key, consequence);
+        }
+    }
+
     fn warn_about_empty_enrol_list(&self) {
         let key = "enrol.mode";
         if self.site.enrol.mode == "list"
