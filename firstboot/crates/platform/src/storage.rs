@@ -108,6 +108,12 @@ pub trait StorageApi: Sync {
     /// archives.
     fn initial_properties(&self, max_backups: u8) -> Properties;
 
+    /// The content types that a directory for guests takes beyond those of every platform.
+    fn extra_content(&self) -> &'static [&'static str];
+
+    /// The properties with which the work of creating a disk image does not grow with its size.
+    fn thin_image_properties(&self) -> Properties;
+
     /// Whether the installer may leave the storage `local` without the content type `images`.
     fn local_may_lack_images(&self) -> bool;
 
@@ -140,6 +146,14 @@ impl StorageApi for Pve3Storages {
 
     fn initial_properties(&self, max_backups: u8) -> Properties {
         vec![("maxfiles", max_backups.to_string())]
+    }
+
+    fn extra_content(&self) -> &'static [&'static str] {
+        &[]
+    }
+
+    fn thin_image_properties(&self) -> Properties {
+        Vec::new()
     }
 
     fn local_may_lack_images(&self) -> bool {
@@ -178,6 +192,15 @@ impl StorageApi for Pve9Storages {
 
     fn initial_properties(&self, max_backups: u8) -> Properties {
         vec![("prune-backups", format!("keep-last={max_backups}"))]
+    }
+
+    fn extra_content(&self) -> &'static [&'static str] {
+        &["import", "snippets"]
+    }
+
+    fn thin_image_properties(&self) -> Properties {
+        // The default flushes eight times per GiB, which on MooseFS exceeds Proxmox's time limits.
+        vec![("preallocation", "off".to_owned())]
     }
 
     fn local_may_lack_images(&self) -> bool {

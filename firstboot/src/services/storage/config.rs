@@ -13,6 +13,13 @@ use super::schedule::BackupStorages;
 /// The directory that Proxmox VE has on every node.
 const LOCAL_STORAGE: &str = "local";
 
+/// The storage for guests on `MooseFS`.
+const GUEST_STORAGE: &str = "a_mfs";
+const GUEST_STORAGE_DIR: &str = "/mnt/mfs/a";
+
+/// The content types that every release has given to [`GUEST_STORAGE`].
+const GUEST_STORAGE_CONTENT: &str = "images,iso,vztmpl,backup";
+
 /// The storage for all backups of a diskless cluster. `local` would keep every archive, and takes
 /// none on Proxmox VE 3.2.
 pub(crate) const LOCAL_BACKUP_STORAGE: &str = "cias-backup";
@@ -50,6 +57,9 @@ type AppliedProperties = BTreeMap<String, String>;
 pub struct AppliedStorages {
     storages: BTreeMap<String, AppliedProperties>,
     has_gateway: bool,
+    /// See [`plan_image_defaults`]. Releases up to 0.3.0 do not know this.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    has_image_defaults: bool,
 }
 
 impl AppliedStorages {
@@ -73,6 +83,7 @@ impl AppliedStorages {
                 .map(|wanted| (wanted.id.clone(), wanted.as_applied()))
                 .collect(),
             has_gateway,
+            has_image_defaults: false,
         }
     }
 
@@ -112,13 +123,12 @@ pub fn wanted_storages(api: &dyn StorageApi, site: &Site, has_moosefs: bool) -> 
 
     let mut wanted = Vec::new();
     if has_moosefs {
-        let content = "images,iso,vztmpl,backup";
-        let mut guests = shared_directory("a_mfs", "/mnt/mfs/a", content, 1);
-        // Containers stay out of the record, so neither an upgrade nor a rollback changes a storage
-        // that exists.
-        guests
-            .initial
-            .push(("content", format!("{content},rootdir")));
+        let mut guests =
+            shared_directory(GUEST_STORAGE, GUEST_STORAGE_DIR, GUEST_STORAGE_CONTENT, 1);
+        // The later content types stay out of the record, or a rollback would remove them.
+        let content = [&[GUEST_STORAGE_CONTENT, "rootdir"], api.extra_content()].concat();
+        guests.initial.push(("content", content.join(",")));
+        guests.initial.extend(api.thin_image_properties());
         wanted.push(guests);
         wanted.push(shared_directory(
             "mfs-backup",
@@ -240,6 +250,46 @@ pub fn plan_storages(
         plan.applied.storages.insert(id, new);
     }
     plan
+}
+
+/// Gives the [`GUEST_STORAGE`] of an earlier release the thin images and the content types of a new
+/// one. This happens once, so that the administrator can take them away again.
+pub(super) fn plan_image_defaults(
+    api: &dyn StorageApi,
+    found: &BTreeMap<String, Storage>,
+    applied: &AppliedStorages,
+    plan: &mut StoragePlan,
+) {
+    let has_defaults = !api.thin_image_properties().is_empty() || !api.extra_content().is_empty();
+    if !has_defaults || !plan.applied.storages.contains_key(GUEST_STORAGE) {
+        return;
+    }
+
+    plan.applied.has_image_defaults = true;
+    if !applied.has_image_defaults
+        && let Some(storage) = found.get(GUEST_STORAGE)
+        && storage.directory() == Some(GUEST_STORAGE_DIR)
+    {
+        let missing = missing_image_defaults(api, storage);
+        if !missing.is_empty() {
+            plan.actions
+                .push(StorageAction::Set(GUEST_STORAGE.to_owned(), missing));
+        }
+    }
+}
+
+/// A property that the administrator has set stays, and so does content that they have restricted.
+fn missing_image_defaults(api: &dyn StorageApi, storage: &Storage) -> Properties {
+    let mut missing = api.thin_image_properties();
+    missing.retain(|(name, _)| !storage.properties.contains_key(*name));
+
+    let content = storage.properties.get("content");
+    let has_all = |types: &str| is_same_value(content, &merged_content(content, None, types));
+    let extra = api.extra_content().join(",");
+    if has_all(GUEST_STORAGE_CONTENT) && !has_all(&extra) {
+        missing.push(("content", merged_content(content, None, &extra)));
+    }
+    missing
 }
 
 fn plan_properties(

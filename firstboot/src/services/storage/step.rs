@@ -69,7 +69,9 @@ fn plan_storages(
         ))
     })?;
     let applied = record.applied.clone().with_gateway(has_gateway);
-    Ok((record, config::plan_storages(&found, &applied, wanted)))
+    let mut plan = config::plan_storages(&found, &applied, wanted);
+    config::plan_image_defaults(api, &found, &applied, &mut plan);
+    Ok((record, plan))
 }
 
 /// `None` in a site with neither `MooseFS` nor `backup.storage`, which defines its own jobs.
@@ -342,8 +344,9 @@ mod tests {
         assert_eq!(
             lines[..5],
             [
-                "pvesm add dir a_mfs -path /mnt/mfs/a -content images,iso,vztmpl,backup,rootdir \
-                 -is_mountpoint /mnt/mfs -shared 1 -prune-backups keep-last=1",
+                "pvesm add dir a_mfs -path /mnt/mfs/a \
+                 -content images,iso,vztmpl,backup,rootdir,import,snippets \
+                 -is_mountpoint /mnt/mfs -shared 1 -prune-backups keep-last=1 -preallocation off",
                 "pvesm set mfs-backup -is_mountpoint /mnt/mfs",
                 "pvesm add nfs nas-1 -server 10.253.1.1 -export /nas-1 -content backup,iso,vztmpl \
                  -disable 1",
@@ -354,6 +357,41 @@ mod tests {
         assert!(lines[5].starts_with("pvesh create /cluster/backup --id cias-guests "));
         assert!(lines[6].starts_with("pvesh create /cluster/backup --id cias-gateway "));
         assert!(!root.exists(BACKUP_SCHEDULE));
+    }
+
+    #[test]
+    fn an_upgraded_a_mfs_gets_the_image_defaults_once_and_keeps_the_administrators_settings() {
+        let record_of_0_3 = r#"{"storages":{"a_mfs":{"content":"images,iso,vztmpl,backup","is_mountpoint":"/mnt/mfs","path":"/mnt/mfs/a","shared":"1"}},"has_gateway":true}"#;
+        let stock = "dir: a_mfs\n\tpath /mnt/mfs/a\n\tcontent iso,images,backup,vztmpl\n\
+                     \tis_mountpoint /mnt/mfs\n\tshared 1\n";
+        let content = "-content import,snippets,iso,images,backup,vztmpl";
+        let both = format!("-preallocation off {content}");
+
+        for (config, wanted) in [
+            (stock.to_owned(), both.as_str()),
+            (stock.replace("iso,", "iso,snippets,"), &both),
+            (format!("{stock}\tpreallocation metadata\n"), content),
+            (stock.replace("iso,", ""), "-preallocation off"),
+            (stock.replace("/mnt/mfs/a", "/srv"), ""),
+            (String::new(), ""),
+        ] {
+            let tree = node_with(&format!("{APPLIED_STORAGES} = {record_of_0_3}\n"));
+            cias_platform::testing::mark_as_pve9(&tree.root());
+            std::fs::write(tree.root().path(STORAGE_CFG), &config).unwrap();
+            let options_set = || -> String {
+                let fake = cias_platform::programs::Pve9Fake::default();
+                storages().apply(&fake.on(tree.root())).unwrap();
+                let lines = fake.lines();
+                lines
+                    .iter()
+                    .filter_map(|line| line.strip_prefix("pvesm set a_mfs "))
+                    .collect()
+            };
+
+            assert_eq!(options_set(), wanted, "{config}");
+            // The fake has changed nothing, which looks as if the administrator had undone it.
+            assert_eq!(options_set(), "", "{config}");
+        }
     }
 
     #[test]
