@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Result, anyhow, ensure};
 use cias_election::master::metadata::MetadataPosition;
+use cias_election::master::voter_set::is_forced_between;
 use cias_host::failpoint::{Precaution, is_left_out};
 use cias_host::files;
 use nix::sys::signal::Signal;
@@ -19,6 +20,7 @@ use crate::master::failover::{follow, metadata_sources, quarantine, quorum};
 use crate::master::rpc::FetchedMetadata;
 use crate::services::moosefs::account::daemon_account;
 use crate::services::moosefs::daemon::{MfsDaemon, lock_metadata_server};
+use crate::services::moosefs::dialect::Dialect;
 use crate::services::moosefs::history::{HistoryLabel, MetadataSummary, SESSION_FILES};
 use crate::services::moosefs::metadata::{METALOGGER_FILE, RUNNING_FILE, SAVED_FILE};
 use crate::services::moosefs::{changelog, history, restore, trial};
@@ -287,8 +289,15 @@ impl MasterTakeover<'_> {
         summary: &MetadataSummary,
         unlocked: u64,
     ) {
+        // An upgrade restarts the metadata server before any chunkserver, so this node's daemons
+        // show whether the last Master had the patches.
+        let was_patched = self.manager.dialect.is_some_and(Dialect::is_durable)
+            && MfsDaemon::outdated_names(&self.system.root).is_empty();
         let gap = if metadata_sources::lacks_no_change(summary, freshest) {
             "no change is missing"
+        } else if was_patched && !is_forced_between(summary.label.term, self.term) {
+            // Only `cias promote --alone` takes over without a copy of each confirmed change.
+            "no confirmed change is missing"
         } else {
             "the last Master's last changes may be missing"
         };
