@@ -35,6 +35,7 @@ use crate::operations::watch::Watcher;
 use crate::services::backup;
 use crate::services::gateway::{duties, expiry, monitor};
 use crate::services::hooks;
+use crate::services::keepalived::hidden_vip;
 use crate::services::mismatch::ComparePackages;
 use crate::services::moosefs::CHUNKSERVER_PORT;
 use crate::services::storage::reserve::{
@@ -59,7 +60,7 @@ const HA_CHECK_INTERVAL: Duration = Duration::from_secs(20);
 /// How often the Master checks whether the site needs other rules in Proxmox's firewall.
 const FIREWALL_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
-/// How often the Master checks whether Proxmox VE has the site's migration network.
+/// How often Proxmox VE's migration network is compared with the site's, and with the VIP.
 const MIGRATION_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// How often a node without quorum compares the cluster's configuration with the other nodes'.
@@ -308,8 +309,13 @@ pub(crate) fn start_for_networks(root: &Sysroot, site: &Site) {
     }
     let migration_site = site.clone();
     spawn_periodic(root, MIGRATION_CHECK_INTERVAL, move |root| {
+        if !liveness::is_writable(root) {
+            return Ok(());
+        }
+        hidden_vip::record_migration_network(root, migration_site.network.vip)?;
+
         let role = journal::read(root)?.and_then(|state| state.role);
-        if !MasterRole::of(root, role).is_master() || !liveness::is_writable(root) {
+        if !MasterRole::of(root, role).is_master() {
             return Ok(());
         }
         let runner = quiet_runner();

@@ -16,6 +16,7 @@ use cias_host::{interfaces, outcome};
 use crate::master::transitions::{self, VipTransition};
 use crate::services::keepalived::BRIDGE;
 use crate::services::keepalived::conf::{self, GENERATED_HEADER, KEEPALIVED_CONF};
+use crate::services::keepalived::hidden_vip::HIDDEN_VIP_INTERFACE;
 use crate::services::keepalived::service::{self, KeepalivedState, keepalived_state};
 
 /// How long the addresses may take to appear after a reload: longer than a node waits for another
@@ -120,15 +121,22 @@ pub(super) fn release_addresses(system: &System) -> Result<()> {
 /// Removes the addresses that a killed keepalived has left behind. A new one would not know of
 /// them.
 fn remove_addresses(system: &System, addresses: &[(Ipv4Addr, u8)]) -> Result<()> {
-    let present: Vec<_> = addresses
-        .iter()
-        .filter(|(address, _)| interfaces::has_address(*address).unwrap_or(false))
-        .collect();
-    for (address, prefix) in &present {
-        let network = format!("{address}/{prefix}");
+    let mut present = Vec::new();
+    for local in interfaces::local_addresses() {
+        if let Some((address, prefix)) = addresses.iter().find(|(it, _)| *it == local.address) {
+            present.push((format!("{address}/{prefix}"), local.interface));
+        }
+    }
+
+    for (network, label) in &present {
+        let device = if label == HIDDEN_VIP_INTERFACE {
+            HIDDEN_VIP_INTERFACE
+        } else {
+            BRIDGE
+        };
         system
             .runner
-            .run(&Command::new("ip").args(["addr", "del", &network, "dev", BRIDGE]))?;
+            .run(&Command::new("ip").args(["addr", "del", network, "dev", device]))?;
     }
 
     if present.is_empty() {

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use cias_election::founder::MachineId;
 use cias_election::founder::ledger::{LedgerEntry, LedgerState};
 use cias_firstboot::cluster::ledger_store;
-use cias_firstboot::services::keepalived::conf::{VrrpMode, render_config};
+use cias_firstboot::services::keepalived::conf::{VipInterface, VrrpMode, render_config};
 use cias_firstboot::state::journal::{Journal, NodeRole};
 use cias_host::needs_root;
 use cias_platform::keepalived::Keepalived2;
@@ -140,6 +140,7 @@ impl VrrpNode {
             &installed::load(&self.node.root()).unwrap(),
             "me",
             mode,
+            VipInterface::Bridge,
             &program,
         )
         .unwrap();
@@ -360,7 +361,15 @@ fn keepalived_has_no_complaint_about_the_configuration_for_proxmox_ve_9() {
     let site = installed::load(&machine.node.root()).unwrap();
     for mode in [VrrpMode::Normal(50), VrrpMode::Manual] {
         // Script security refuses a program below a directory that others can write to.
-        let text = render_config(&Keepalived2, &site, "me", mode, "/usr/bin/true").unwrap();
+        let text = render_config(
+            &Keepalived2,
+            &site,
+            "me",
+            mode,
+            VipInterface::Bridge,
+            "/usr/bin/true",
+        )
+        .unwrap();
         let conf = machine.node.put("keepalived.conf", text);
         let printed = machine.output_of(&format!(
             "{{ keepalived -t -f {}; echo exit $?; }}",

@@ -21,9 +21,13 @@ use crate::cluster::ledger_store;
 use crate::cluster::peers::NodeSshKeys;
 use crate::master::guests::site_maintenance;
 
-pub(crate) const CONFIGURATION_CHECKS: [(&str, Check); 10] = [
+pub(crate) const CONFIGURATION_CHECKS: [(&str, Check); 11] = [
     ("the firewall", super::platform::check_firewall),
     ("the cluster's configuration", check_cluster_conf),
+    (
+        "the migration network",
+        super::network::check_migration_network,
+    ),
     ("the HA manager", check_ha_is_armed),
     ("the HA guests", check_ha_resources),
     ("keys and certificates", check_credentials),

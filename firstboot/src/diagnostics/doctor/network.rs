@@ -1,15 +1,19 @@
-//! Checks that the VLANs and the MTU of the site file are in force. A site that sets neither has no
-//! findings here.
+//! Checks that the VLANs and the MTU of the site file are in force, and that the migration network is
+//! usable.
+
+use std::collections::BTreeSet;
 
 use anyhow::Result;
 use cias_host::interfaces;
 use cias_host::runner::Command;
 use cias_host::system::System;
+use cias_platform::network::migration::{self, DATACENTER_CFG};
 
 use super::finding::{Finding, FindingKind};
 use super::node_report::CheckContext;
-use crate::cluster::networks::PING_HEADER_BYTES;
+use crate::cluster::networks::{PING_HEADER_BYTES, own_addresses};
 use crate::converge::network::mtu;
+use crate::services::keepalived::hidden_vip;
 
 /// Every switch passes packets of this size.
 const ETHERNET_MTU: u16 = 1500;
@@ -81,6 +85,39 @@ fn master_answers(system: &System, node: &CheckContext, packet_bytes: u16) -> Re
     Ok(system.runner.output(&ping)?.code == 0)
 }
 
+/// Finds a second address in the migration network. Reads `/etc/pve`.
+pub(super) fn check_migration_network(
+    system: &System,
+    node: &CheckContext,
+) -> Result<Vec<Finding>> {
+    let Some(network) = migration::configured(&system.root)? else {
+        return Ok(Vec::new());
+    };
+    let addresses: BTreeSet<_> = own_addresses(system.runner)?
+        .iter()
+        .map(|own| own.address)
+        .filter(|address| network.contains(*address))
+        .collect();
+    if addresses.len() < 2 {
+        return Ok(Vec::new());
+    }
+
+    let advice = if !addresses.contains(&node.site.network.vip) {
+        "keep only one of them"
+    } else if hidden_vip::bridge_answers_for_all_addresses(&system.root) {
+        "wait a minute for CIAS to hide the VIP"
+    } else {
+        "set the sysctl arp_ignore to 0, so that CIAS can hide the VIP"
+    };
+    let addresses: Vec<_> = addresses.iter().map(ToString::to_string).collect();
+    let message = format!(
+        "Proxmox VE refuses migrations to it, because it has {} in the migration network {network}: {advice}, or remove `network` from \
+         the setting `migration` in {DATACENTER_CFG}",
+        addresses.join(" and ")
+    );
+    Ok(vec![node.finding(FindingKind::Network, message)])
+}
+
 #[cfg(test)]
 mod tests {
     use cias_host::testing::Tree;
@@ -123,6 +160,31 @@ mod tests {
                 assert!(findings[0].message.contains(wanted), "{findings:?}");
             }
         }
+    }
+
+    #[test]
+    fn a_second_address_in_the_migration_network_is_a_finding() {
+        let tree = Tree::from_text(&format!(
+            "/etc/pve/local -> nodes/m\n{DATACENTER_CFG} = migration: secure,network=10.0.0.0/8\n\
+             /proc/sys/net/ipv4/conf/all/arp_ignore = 1\n"
+        ));
+        let findings_with = |second: &str| {
+            let listing = format!("inet 10.254.0.1/8 vmbr0\ninet {second}/32 vmbr0\n");
+            let fake = Fake::default().prints("ip addr show up", &listing);
+            check_migration_network(&fake.on(tree.root()), &node_with("")).unwrap()
+        };
+
+        assert_eq!(findings_with("192.168.56.101"), []);
+        assert!(
+            findings_with("10.1.1.1")[0]
+                .message
+                .contains("keep only one")
+        );
+        assert!(
+            findings_with("10.254.0.254")[0]
+                .message
+                .contains("arp_ignore")
+        );
     }
 
     #[test]

@@ -25,6 +25,7 @@ use super::{configuration, failover, network, platform, promises, storage};
 use crate::cluster::{address_conflict, probe};
 use crate::master::elector::view::ElectorView;
 use crate::services::keepalived::BRIDGE;
+use crate::services::keepalived::hidden_vip::HIDDEN_VIP_INTERFACE;
 use crate::state::journal;
 use crate::state::pause::REBUILDING_MARKER;
 use crate::state::role::is_voting;
@@ -335,7 +336,7 @@ fn check_setup(system: &System, node: &CheckContext) -> Result<Vec<Finding>> {
 fn check_address_conflicts(_: &System, node: &CheckContext) -> Result<Vec<Finding>> {
     let own: Vec<_> = interfaces::local_addresses()
         .into_iter()
-        .filter(|own| own.interface.starts_with(BRIDGE))
+        .filter(|own| own.interface.starts_with(BRIDGE) || own.interface == HIDDEN_VIP_INTERFACE)
         .collect();
     let holders = parallel::parallel_map(&own, 8, |own| {
         address_conflict::find_holder_quickly(own.address)

@@ -12,6 +12,7 @@ use cias_site::Site;
 use cias_site::vrid::virtual_router_id;
 use serde_json::json;
 
+use super::hidden_vip::HIDDEN_VIP_INTERFACE;
 use super::parse::{ConfigEntry, parse};
 use super::{BOND, BRIDGE};
 
@@ -43,6 +44,23 @@ pub enum VrrpMode {
     Manual,
 }
 
+/// The interface on which the Master has the VIP.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum VipInterface {
+    Bridge,
+    /// One that Proxmox VE does not see. This needs keepalived 2.
+    Hidden,
+}
+
+impl VipInterface {
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::Bridge => BRIDGE,
+            Self::Hidden => HIDDEN_VIP_INTERFACE,
+        }
+    }
+}
+
 /// Renders the file for the node `name`, with `program` as keepalived's script. The result contains
 /// the site's VRRP password.
 pub fn render_config(
@@ -50,6 +68,7 @@ pub fn render_config(
     site: &Site,
     name: &str,
     mode: VrrpMode,
+    vip_interface: VipInterface,
     program: &str,
 ) -> Result<String> {
     let (priority, nopreempt) = match mode {
@@ -73,6 +92,7 @@ pub fn render_config(
         "vrid": virtual_router_id(site)?,
         "password": site.secrets.vrrp_password,
         "vip": site.network.vip,
+        "vip_interface": vip_interface.name(),
         "wan": wan,
     });
     render(
@@ -129,7 +149,15 @@ mod tests {
     fn rendered() -> Vec<(&'static str, String)> {
         let site = example_with;
         let of = |site: Site, mode| {
-            render_config(&Keepalived1, &site, "pve-rack-a-1-1", mode, SCRIPT_PROGRAM).unwrap()
+            render_config(
+                &Keepalived1,
+                &site,
+                "pve-rack-a-1-1",
+                mode,
+                VipInterface::Bridge,
+                SCRIPT_PROGRAM,
+            )
+            .unwrap()
         };
         vec![
             ("keepalived-usual.conf", of(site(WAN), VrrpMode::Normal(49))),

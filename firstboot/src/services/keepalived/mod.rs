@@ -6,6 +6,7 @@
 
 pub(crate) mod advert;
 pub mod conf;
+pub(crate) mod hidden_vip;
 #[cfg(test)]
 mod keywords;
 pub mod parse;

@@ -12,6 +12,7 @@ use cias_host::wait::Wait;
 use cias_platform::init::{self, ServiceAction};
 use rustix::process::{Pid, setpriority_process};
 
+use super::hidden_vip;
 use crate::cluster::mismatch;
 
 pub(crate) const KEEPALIVED_PROGRAM: &str = mismatch::KEEPALIVED_PROGRAM;
@@ -115,6 +116,7 @@ pub(crate) fn start(system: &System) -> Result<()> {
 
 /// Has keepalived read its configuration again. The addresses stay where they are.
 pub(crate) fn reload(system: &System) -> Result<()> {
+    hidden_vip::create_interface_if_needed(system)?;
     control(system, ServiceAction::Reload)
 }
 

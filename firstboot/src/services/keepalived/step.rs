@@ -15,6 +15,7 @@ use super::BRIDGE;
 use super::conf::{
     self, GENERATED_HEADER, KEEPALIVED_CONF, MANUAL_SWITCH_CONF, SCRIPT_PROGRAM, VrrpMode,
 };
+use super::hidden_vip;
 use super::parse::parse;
 use super::priority::vrrp_priority;
 use super::service::{
@@ -207,6 +208,7 @@ impl ConfigureKeepalived {
             &self.site,
             &self.identity.name,
             mode,
+            hidden_vip::wanted_interface(root),
             SCRIPT_PROGRAM,
         )
     }

@@ -8,9 +8,27 @@ use cias_site::Network;
 
 use crate::pmxcfs::{self, cias::MIGRATION_NETWORK};
 
-const DATACENTER_CFG: &str = "/etc/pve/datacenter.cfg";
+pub const DATACENTER_CFG: &str = "/etc/pve/datacenter.cfg";
 
 const KEY: &str = "migration:";
+
+/// The IPv4 network that Proxmox VE uses for migrations, whoever has set it.
+pub fn configured(root: &Sysroot) -> Result<Option<Network>> {
+    Ok(parse_network(&pmxcfs::read_or_empty(root, DATACENTER_CFG)?))
+}
+
+/// The web interface writes a node's address in place of the network's first one.
+fn parse_network(text: &str) -> Option<Network> {
+    let value = text.lines().find_map(|line| line.strip_prefix(KEY))?;
+    let network = value
+        .split(',')
+        .find_map(|option| option.trim().strip_prefix("network="))?;
+    let (address, prefix) = network.split_once('/')?;
+    Some(Network::containing(
+        address.parse().ok()?,
+        prefix.parse().ok()?,
+    ))
+}
 
 /// The network of the last [`set`].
 pub fn last_set(root: &Sysroot) -> Result<Option<Network>> {
