@@ -30,7 +30,7 @@ use crate::converge::network;
 use crate::converge::site_file::TakeSiteFile;
 use crate::master::elector::view::ElectorView;
 use crate::master::firewall_rules;
-use crate::master::guests::ha_resources;
+use crate::master::guests::{dead_mount, ha_resources};
 use crate::operations::watch::Watcher;
 use crate::services::backup;
 use crate::services::gateway::{duties, expiry, monitor};
@@ -139,6 +139,11 @@ pub(crate) fn start(root: &Sysroot) {
     if !fencing::of(root).fences_guests() {
         spawn_periodic(root, HA_CHECK_INTERVAL, update_ha_resources);
         spawn_periodic(root, HA_CHECK_INTERVAL, mail_ha_reset);
+        spawn_periodic(
+            root,
+            HA_CHECK_INTERVAL,
+            dead_mount::end_ha_vms_without_disks,
+        );
     }
     if root.is_real() && apt::gets_updates(root) {
         spawn_periodic(root, UPDATE_CHECK_INTERVAL, resume_update);

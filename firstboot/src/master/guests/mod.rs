@@ -17,6 +17,7 @@ pub(crate) mod absence;
 pub(crate) mod acpi;
 pub mod archive;
 pub(crate) mod control;
+pub(crate) mod dead_mount;
 pub(crate) mod executor;
 #[cfg(test)]
 mod executor_tests;
