@@ -23,6 +23,9 @@ use crate::state::repeated_error::RepeatedError;
 const ROUND_DURATION: Duration = Duration::from_secs(1);
 const IDLE_INTERVAL: Duration = Duration::from_secs(3);
 
+/// The rounds between two turns of a standby NIC. The election allows for the frames that are lost.
+const ROUNDS_PER_STANDBY_TURN: usize = 3;
+
 /// Starts the thread, which ends with the process.
 pub(super) fn start(root: &Sysroot, site: &Site, facts: &ServerFacts, time_scale: u32) {
     let mut watcher = NicWatcher {
@@ -67,6 +70,7 @@ struct Observation {
     links: BTreeMap<String, (bool, Instant)>,
     received: BTreeMap<String, Reception>,
     probe: Option<NicProbe>,
+    rounds: usize,
 }
 
 impl Observation {
@@ -236,8 +240,35 @@ impl NicWatcher {
             None => NicProbe::open(root, &self.site, observed.active.as_deref(), &linked)?,
         };
         probe.run_round(ROUND_DURATION / self.time_scale, &mut observed.received)?;
-        observed.probe = Some(probe);
+        observed.rounds += 1;
+
+        // A server without an address has no traffic to interrupt.
+        if let Some(nic) = self.standby_nic_to_try(nics)
+            && journal::read(root)?.is_none_or(|state| state.identity.is_none())
+        {
+            let signs = &mut self.observed.received.entry(nic.clone()).or_default().signs;
+            probe.listen_through(root, &nic, ROUND_DURATION / self.time_scale, signs)?;
+        }
+        self.observed.probe = Some(probe);
         Ok(())
+    }
+
+    /// The NIC of another network whose turn it is, for as long as the LAN may still be there.
+    fn standby_nic_to_try(&self, nics: &[RecordedNic]) -> Option<String> {
+        let mut views: Vec<NicView> = nics.iter().map(|nic| self.view(nic)).collect();
+        let is_lan_known = views
+            .iter()
+            .any(|nic| nic.state == NicState::Lan || nic.received.signs.node);
+        let rounds = self.observed.rounds;
+        if is_lan_known || !rounds.is_multiple_of(ROUNDS_PER_STANDBY_TURN) {
+            return None;
+        }
+
+        views.retain(|nic| {
+            nic.has_link && nic.state == NicState::Unproven && !nic.received.is_with_active
+        });
+        let turn = (rounds / ROUNDS_PER_STANDBY_TURN).checked_rem(views.len())?;
+        Some(views.swap_remove(turn).name)
     }
 
     fn view(&self, nic: &RecordedNic) -> NicView {

@@ -5,6 +5,7 @@ use std::os::unix::fs::symlink;
 use std::time::Duration;
 
 use cias_host::needs_root;
+use nix::sys::signal::{Signal, kill};
 
 use crate::drive_cache::stub_doctor_programs;
 use crate::nics::bonded_nics;
@@ -59,7 +60,7 @@ fn plug_apart(server: &mut Server) -> [TestNetwork; 2] {
     })
 }
 
-fn add_gateway(network: &mut TestNetwork) -> Namespace {
+pub fn add_gateway(network: &mut TestNetwork) -> Namespace {
     let mut host = Namespace::new();
     network.plug(host.id(), "lan");
     let address = site_with("").network.gateway;
@@ -249,4 +250,55 @@ fn a_node_of_an_earlier_release_keeps_its_mixed_bond_and_the_doctor_warns() {
     lan.connect_to(&mut storage);
     let report = run_doctor();
     assert!(!report.contains("in its bond0"), "{report}");
+}
+
+/// A server in a tagged LAN, with eth0 on the returned network. It stands in for NICs that strip
+/// tags on kernel 2.6.32: a NIC can send, but only the bridge gets the active one's frames.
+fn server_with_deaf_taps(site: &str) -> (Server, TestNetwork) {
+    let mut server = bonded_server(&format!("{site}[network]\nvlan = 20\n"));
+    let mut network = TestNetwork::new();
+    plug(&mut server, "eth0", &mut network);
+    network.drop_frames_to(1);
+    plug(&mut server, "vmbr0", &mut network);
+    (server, network)
+}
+
+#[test]
+fn nics_that_strip_tags_stay_bonded_on_one_lan() {
+    needs_root!();
+    let (mut server, mut lan) = server_with_deaf_taps(PINNED_FOUNDER);
+    plug(&mut server, "eth1", &mut lan);
+    lan.drop_frames_to(3);
+    server.start();
+    wait_for_states(&server, ["lan"; 2]);
+    assert_eq!(server.node.read(BOND_REQUEST), "");
+}
+
+#[test]
+fn a_new_server_finds_the_lan_behind_a_standby_nic_that_strips_tags() {
+    needs_root!();
+    let (mut server, mut behind_bridge) = server_with_deaf_taps("");
+    let mut lan = TestNetwork::new();
+    plug(&mut server, "eth1", &mut lan);
+    let mut gateway = add_gateway(&mut behind_bridge);
+    behind_bridge.set_port_blocked(3, true);
+    server.start();
+
+    // The test plays the bond: the gateway's frames reach the bridge only while eth1 is active. The
+    // agent is held meanwhile, so that this cannot change.
+    let agent = server.agent.unwrap();
+    let log = || server.node.read("var/log/cias/agent.log");
+    wait_or_report(log, || {
+        kill(agent, Signal::SIGSTOP).unwrap();
+        gateway.run("ip neighbour flush dev lan");
+        if server.node.read(ACTIVE_NIC) == "eth1" {
+            behind_bridge.set_port_blocked(3, false);
+            gateway.run("ip neighbour replace 10.0.0.1 dev lan use");
+            behind_bridge.set_port_blocked(3, true);
+        }
+        kill(agent, Signal::SIGCONT).unwrap();
+        log()
+            .contains("looks for the LAN through eth1")
+            .then_some(())
+    });
 }

@@ -150,6 +150,12 @@ impl TestNetwork {
             .run(&format!("bridge link set dev p{number} mcast_flood off"));
     }
 
+    /// Drops all frames to switch port `number` (from 1), and passes those from it.
+    pub fn drop_frames_to(&mut self, number: usize) {
+        self.switch
+            .run(&format!("tc qdisc add dev p{number} root pfifo limit 0"));
+    }
+
     /// Blocks or unblocks switch port `number` (from 1), as spanning tree does.
     pub fn set_port_blocked(&mut self, number: usize, is_blocked: bool) {
         let master = if is_blocked {

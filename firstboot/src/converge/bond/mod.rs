@@ -1,5 +1,6 @@
 //! Reads and changes the members of the LAN's bond, in the running kernel and for the next boot.
 
+mod bridge_listener;
 pub(crate) mod decide;
 pub(crate) mod probe;
 

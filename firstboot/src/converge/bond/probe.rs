@@ -3,6 +3,9 @@
 //! A NIC that receives the active NIC's broadcasts is on its network. That needs no other host, so
 //! it works before the gateway VM exists. Nodes are never asked by ARP, because Linux answers for
 //! its addresses on every network that it is cabled to.
+//!
+//! Where taps may be deaf, only the active NIC is sure to hear, through the bridge. A standby NIC is
+//! then on its network if it receives that NIC's broadcasts.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -16,9 +19,11 @@ use cias_host::interfaces::{self, BOND, BRIDGE};
 use cias_host::mac::Mac;
 use cias_host::nic_tap::{NicTap, TappedFrame};
 use cias_host::system::Sysroot;
+use cias_platform::network;
 use cias_site::Site;
 
-use super::attribute;
+use super::bridge_listener::BridgeListener;
+use super::{activate, attribute};
 use crate::cluster::address_conflict::{ETHERTYPE_ARP, SENDER_IP, arp_ping};
 
 /// The signs of the LAN on a NIC. They compare in the order of the fields, the surest first.
@@ -54,6 +59,8 @@ struct ProbedNic {
 pub(crate) struct NicProbe {
     nics: Vec<ProbedNic>,
     active: Option<String>,
+    /// Only where taps may be deaf.
+    bridge: Option<BridgeListener>,
     bond_mac: Mac,
     bridge_mac: Option<Mac>,
     gateway: Ipv4Addr,
@@ -84,9 +91,17 @@ impl NicProbe {
             });
         }
 
+        let may_be_deaf = vlan.is_some() && !network::of(root).taps_see_stripped_frames();
+        let bridge = if may_be_deaf {
+            BridgeListener::open()?
+        } else {
+            None
+        };
+
         let mac_of = |interface| attribute(root, interface, "address")?.parse::<Mac>().ok();
         Ok(Self {
             nics: probed,
+            bridge,
             active: active.map(ToOwned::to_owned),
             bond_mac: mac_of(BOND).with_context(|| format!("reading the address of {BOND}"))?,
             bridge_mac: mac_of(BRIDGE),
@@ -122,6 +137,9 @@ impl NicProbe {
                 self.ask_routers(nic, self.standby_source(nic), &[])?;
             }
         }
+        if let Some(bridge) = &self.bridge {
+            bridge.ask(self.routers())?;
+        }
         self.is_first_round = false;
 
         std::thread::sleep(duration);
@@ -130,7 +148,57 @@ impl NicProbe {
                 self.note(&frame, received.entry(nic.name.clone()).or_default());
             }
         }
+        self.note_frames_of_bridge(received)
+    }
+
+    fn note_frames_of_bridge(&self, received: &mut BTreeMap<String, Reception>) -> Result<()> {
+        let (Some(bridge), Some(active)) = (&self.bridge, &self.active) else {
+            return Ok(());
+        };
+        for (ethertype, payload) in bridge.receive()? {
+            self.note_signs(
+                ethertype,
+                &payload,
+                &mut received.entry(active.clone()).or_default().signs,
+            );
+            for nic in &self.nics {
+                if payload.starts_with(&arp_ping(self.standby_source(nic).0, self.gateway)) {
+                    received.entry(nic.name.clone()).or_default().is_with_active = true;
+                }
+            }
+        }
         Ok(())
+    }
+
+    /// Where taps may be deaf, makes the standby `nic` the active one for `duration`, and adds what
+    /// it hears to `signs`. That interrupts the server's own traffic.
+    pub(crate) fn listen_through(
+        &self,
+        root: &Sysroot,
+        nic: &str,
+        duration: Duration,
+        signs: &mut LanSigns,
+    ) -> Result<()> {
+        let (Some(bridge), Some(active)) = (&self.bridge, &self.active) else {
+            return Ok(());
+        };
+        // The frames that are waiting after a change may have come through either NIC.
+        let change_to = |name| {
+            activate(root, name)?;
+            bridge.receive().map(drop)
+        };
+
+        change_to(nic)?;
+        bridge.ask(self.routers())?;
+        std::thread::sleep(duration);
+        for (ethertype, payload) in bridge.receive()? {
+            self.note_signs(ethertype, &payload, signs);
+        }
+        change_to(active)
+    }
+
+    fn routers(&self) -> impl Iterator<Item = Ipv4Addr> {
+        std::iter::once(self.gateway).chain(self.upstream_router)
     }
 
     /// A frame with the node's address would draw its traffic to a NIC that drops it.
@@ -147,7 +215,7 @@ impl NicProbe {
     }
 
     fn ask_routers(&self, nic: &ProbedNic, source: Mac, padding: &[u8]) -> Result<()> {
-        for router in std::iter::once(self.gateway).chain(self.upstream_router) {
+        for router in self.routers() {
             let mut payload = arp_ping(source.0, router);
             payload.extend(padding);
             nic.tap.broadcast(&TappedFrame {
@@ -162,27 +230,39 @@ impl NicProbe {
     fn note(&self, frame: &TappedFrame, reception: &mut Reception) {
         let payload = &frame.payload;
         if frame.ethertype == ETHERTYPE_ARP {
-            let is_from = |address: Ipv4Addr| payload.get(SENDER_IP) == Some(&address.octets()[..]);
-            reception.signs.gateway |= is_from(self.gateway);
-            reception.signs.upstream_router |= self.upstream_router.is_some_and(is_from);
             // A router may reuse a request for its reply, which goes to one NIC and proves nothing.
-            reception.is_with_active |= is_from(Ipv4Addr::UNSPECIFIED)
+            reception.is_with_active |= is_arp_from(payload, Ipv4Addr::UNSPECIFIED)
                 && payload
                     .windows(self.token.len())
                     .any(|part| part == self.token);
         } else if self.is_own(frame.source) {
             // The agent's own frames also pass a switch that filters ARP.
             reception.is_with_active = true;
+            return;
+        }
+        self.note_signs(frame.ethertype, payload, &mut reception.signs);
+    }
+
+    fn note_signs(&self, ethertype: u16, payload: &[u8], signs: &mut LanSigns) {
+        if ethertype == ETHERTYPE_ARP {
+            signs.gateway |= is_arp_from(payload, self.gateway);
+            signs.upstream_router |= self
+                .upstream_router
+                .is_some_and(|router| is_arp_from(payload, router));
         } else if let Ok(decoded) = self.codec.decode(payload)
             && let FrameBody::Hello(hello) = decoded.body
         {
             // A server that has not joined yet may itself be on the wrong network.
-            reception.signs.node |= matches!(
+            signs.node |= matches!(
                 hello.rank.phase,
                 DiscoveryPhase::Serving | DiscoveryPhase::Member
             );
         }
     }
+}
+
+fn is_arp_from(packet: &[u8], address: Ipv4Addr) -> bool {
+    packet.get(SENDER_IP) == Some(&address.octets()[..])
 }
 
 /// A locally administered address that differs from `mac`, and is as unique.

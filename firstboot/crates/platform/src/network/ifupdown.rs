@@ -54,6 +54,11 @@ impl NetworkStack for Ifupdown {
         Ok(())
     }
 
+    /// Kernel 2.6.32 hands them straight to the bond's VLAN (docs/dev/media.md).
+    fn taps_see_stripped_frames(&self) -> bool {
+        false
+    }
+
     /// The web interface would sort it before the bond's (docs/dev/facts.md 9).
     fn has_vlan_stanzas(&self) -> bool {
         false

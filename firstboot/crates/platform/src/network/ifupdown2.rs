@@ -63,6 +63,10 @@ impl NetworkStack for Ifupdown2 {
         Ok(())
     }
 
+    fn taps_see_stripped_frames(&self) -> bool {
+        true
+    }
+
     fn has_vlan_stanzas(&self) -> bool {
         true
     }

@@ -50,6 +50,9 @@ pub trait NetworkStack: Sync {
     /// Brings the interface `name` up as its stanza says now, whether or not it is up already.
     fn apply_stanza(&self, system: &System, name: &str) -> Result<()>;
 
+    /// Whether a tap on a member of a bond sees the frames whose VLAN tag the NIC has stripped.
+    fn taps_see_stripped_frames(&self) -> bool;
+
     /// Whether a VLAN can have its own stanza. Otherwise the stanza of a bridge creates it.
     fn has_vlan_stanzas(&self) -> bool;
 
