@@ -1,6 +1,6 @@
-//! Decides whether corosync may be restarted automatically, after it has ended or because it has an
-//! outdated configuration. On Proxmox VE 3.2 that means cman, which runs it. The same rules hold
-//! for a pmxcfs that has died.
+//! Decides whether corosync may be restarted automatically, after it has ended, has an outdated
+//! configuration or stays split. On Proxmox VE 3.2 that means cman, which runs it. The same rules
+//! hold for a pmxcfs that has died.
 //!
 //! When corosync returns, pmxcfs compares its database with the cluster's and drops all changes of
 //! one side. So nothing restarts corosync by itself before the doctor has seen that the nodes have
@@ -27,6 +27,9 @@ use crate::state::{agent, journal, pause};
 
 /// For how long a node that has just come online may lack the quorum that the others see.
 const QUORUM_GRACE: Duration = Duration::from_secs(10);
+
+/// How long separate rings of corosync get to merge by themselves.
+const SPLIT_GRACE: Duration = Duration::from_mins(1);
 
 /// The locks of all work that may stop corosync on purpose, or that changes who is a member.
 const CONFLICTING_LOCKS: [(&str, &str); 3] = [
@@ -87,13 +90,9 @@ fn prepare_restart(system: &System, site: &Site, ended: StackDaemon) -> Result<V
     Ok(locks)
 }
 
-/// Brings a node back into its cluster that has missed an edit of the configuration. Asks all nodes
-/// if this one has no quorum.
-pub(crate) fn update_outdated_conf(
-    system: &System,
-    site: &Site,
-    backoff: &mut Backoff,
-) -> Result<()> {
+/// Brings a node back into its cluster that has missed an edit of the configuration, or whose
+/// corosync stays split. Asks all nodes if this one has no quorum.
+pub(crate) fn regain_quorum(system: &System, site: &Site, backoff: &mut Backoff) -> Result<()> {
     let root = &system.root;
     if liveness::is_writable(root) {
         *backoff = Backoff::default();
@@ -121,6 +120,9 @@ pub(crate) fn update_outdated_conf(
         );
         return doctor::fetch_conf(system, source);
     }
+    if Finding::is_split_off(&findings, &me) {
+        return end_lasting_split(system, site, &me, backoff);
+    }
     if !Finding::needs_corosync_restart(&findings, &me) {
         return Ok(());
     }
@@ -131,12 +133,34 @@ pub(crate) fn update_outdated_conf(
     if has_quorum || check_not_stopped_on_purpose(system, site).is_err() {
         return Ok(());
     }
+    let reason = "lacks the quorum that the others count it in";
+    restart_for_quorum(system, reason, daemon::restart_after_absence, backoff)
+}
+
+fn end_lasting_split(system: &System, site: &Site, me: &str, backoff: &mut Backoff) -> Result<()> {
+    let root = &system.root;
+    let has_quorum =
+        liveness::wait_until(system.runner, SPLIT_GRACE, || pmxcfs::claims_writable(root))?;
+    if has_quorum || !Finding::is_split_off(&doctor::examine(root, site)?, me) {
+        return Ok(());
+    }
+
+    check_not_stopped_on_purpose(system, site)?;
+    let reason = "stays apart from the nodes with which it would have quorum";
+    restart_for_quorum(system, reason, daemon::restart_to_end_split, backoff)
+}
+
+fn restart_for_quorum(
+    system: &System,
+    reason: &str,
+    restart_daemon: fn(&System) -> Result<()>,
+    backoff: &mut Backoff,
+) -> Result<()> {
+    let root = &system.root;
     let lock = lock_out_operations(root)?;
     let name = cluster::of(root).daemon();
-    log::info!(
-        "agent: this node lacks the quorum that the others count it in, and restarts {name}"
-    );
-    if let Err(error) = daemon::restart_after_absence(system) {
+    log::info!("agent: this node {reason}, and restarts {name}");
+    if let Err(error) = restart_daemon(system) {
         log::warn!("agent: {error:#}");
     }
     drop(lock);

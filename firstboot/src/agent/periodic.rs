@@ -117,7 +117,7 @@ pub(crate) fn start(root: &Sysroot) {
         let runner = cias_platform::programs::runner();
         let site = cias_site::installed::load(root)?;
         let system = System::new(root.clone(), &runner);
-        corosync_restart::update_outdated_conf(&system, &site, &mut backoff.borrow_mut())
+        corosync_restart::regain_quorum(&system, &site, &mut backoff.borrow_mut())
     });
     spawn_periodic(root, CATCH_UP_INTERVAL, catch_up_with_cluster);
     spawn_periodic(root, network::CHECK_INTERVAL, network::apply_due_settings);

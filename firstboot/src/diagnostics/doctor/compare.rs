@@ -3,6 +3,7 @@
 
 mod frozen;
 mod outdated_conf;
+mod split_rings;
 
 use cias_host::system::Sysroot;
 use cias_platform::cluster::{self, ClusterStack};
@@ -50,7 +51,8 @@ pub(crate) fn findings(root: &Sysroot, me: &str, nodes: &[ExaminedNode]) -> Vec<
     if let Some(finding) = unfinished_rebuild(&answered).or_else(|| split_brain(me, &answered)) {
         all.push(finding);
     } else {
-        let of_databases: Vec<Finding> = database_findings(stack, me, &answered, &off)
+        let of_databases: Vec<Finding> = split_rings::split_findings(stack, nodes, &answered)
+            .unwrap_or_else(|| database_findings(stack, me, &answered, &off))
             .into_iter()
             .map(|finding| withhold_unsafe_remedy(finding, &all))
             .collect();
@@ -468,7 +470,7 @@ mod tests {
         findings_on(&Tree::from_text("").root(), nodes)
     }
 
-    fn findings_on(root: &Sysroot, nodes: &str) -> Vec<Finding> {
+    pub(super) fn findings_on(root: &Sysroot, nodes: &str) -> Vec<Finding> {
         let examined: Vec<_> = ["a", "b", "c"]
             .into_iter()
             .zip(nodes.split(", "))

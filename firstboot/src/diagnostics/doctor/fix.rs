@@ -26,6 +26,7 @@ pub(super) enum Fix {
     #[serde(rename = "start-cman")]
     StartCorosync,
     RestartCorosync,
+    EndSplit,
     RestartOrFetchFrom(String),
     FetchFrom(String),
     FetchConfFrom(String),
@@ -43,6 +44,7 @@ impl Fix {
             Self::Restart => "restart the cluster stack".to_owned(),
             Self::StartCorosync => "start the cluster stack".to_owned(),
             Self::RestartCorosync => "restart corosync".to_owned(),
+            Self::EndSplit => "stop corosync, and start it again after a pause".to_owned(),
             Self::RestartOrFetchFrom(node) => {
                 format!(
                     "restart the cluster stack; if that fails, {}",
@@ -87,6 +89,7 @@ impl Fix {
                 fetch_database(system, site, node)
             }),
             Self::RestartCorosync => daemon::restart_after_absence(system),
+            Self::EndSplit => daemon::restart_to_end_split(system),
             Self::FetchFrom(node) => fetch_database(system, site, node),
             Self::FetchConfFrom(node) => fetch_conf(system, node),
             Self::ClusterConf if conf_recovery::is_conf_missing(root) => {

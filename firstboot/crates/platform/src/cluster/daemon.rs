@@ -22,6 +22,9 @@ const RECONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Long enough for one of those attempts.
 const RECONNECT_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// Longer than the 12 s of consensus, after which the other nodes give up on a lost member.
+const PAUSE_TO_END_SPLIT: Duration = Duration::from_secs(15);
+
 /// systemd cancels a stop if something starts the daemon meanwhile, as the rest of a boot may.
 const STOP_ATTEMPTS: usize = 3;
 
@@ -96,6 +99,16 @@ fn stop(system: &System, daemon: &str) -> Result<()> {
 /// Restarts the daemon of a node that has missed changes of the cluster, so that it reads the local
 /// configuration again. pmxcfs keeps its database.
 pub fn restart_after_absence(system: &System) -> Result<()> {
+    restart(system, Duration::ZERO)
+}
+
+/// Restarts a daemon that [stays split](super::ClusterStack::can_stay_split) from the others. After
+/// a quick restart it would learn of the lost member again.
+pub fn restart_to_end_split(system: &System) -> Result<()> {
+    restart(system, PAUSE_TO_END_SPLIT)
+}
+
+fn restart(system: &System, pause: Duration) -> Result<()> {
     let root = &system.root;
     let stack = super::of(root);
     stack.require_stoppable(root)?;
@@ -110,6 +123,7 @@ pub fn restart_after_absence(system: &System) -> Result<()> {
             init::force(system, CLVM_SERVICE, ServiceAction::Stop)?;
         }
         stop(system, stack.daemon())?;
+        system.runner.sleep(pause)?;
         start_and_wait(system)?;
         liveness::wait_until(system.runner, RECONNECT_TIMEOUT, || {
             liveness::is_writable(root)
@@ -196,6 +210,15 @@ mod tests {
             fake.lines(),
             ["service cman start", "service pve-cluster restart"]
         );
+    }
+
+    #[test]
+    fn a_split_daemon_stays_stopped_for_longer_than_the_consensus() {
+        let tree = quorate_member();
+        run_corosync(&tree.root());
+        let fake = Fake::default();
+        restart_to_end_split(&fake.on(tree.root())).unwrap();
+        assert!(fake.time_slept() > Duration::from_secs(12));
     }
 
     #[test]

@@ -89,6 +89,9 @@ pub trait ClusterStack: Sync {
     /// Starts the daemon. Returns the error text, which is empty after a success.
     fn start_daemon(&self, system: &System) -> Result<String>;
 
+    /// Whether daemons that reach each other can stay in separate rings.
+    fn can_stay_split(&self) -> bool;
+
     /// Whether a pmxcfs that has lost the daemon can be relied on to connect to a new one.
     fn pmxcfs_always_reconnects(&self) -> bool;
 

@@ -73,6 +73,11 @@ impl ClusterStack for Cman {
         init::force(system, SERVICE, ServiceAction::Start)
     }
 
+    /// They remind each other of a lost member for ever (docs/dev/facts.md 16).
+    fn can_stay_split(&self) -> bool {
+        true
+    }
+
     /// The loss can stop the timer by which it would try (docs/dev/facts.md 15).
     fn pmxcfs_always_reconnects(&self) -> bool {
         false

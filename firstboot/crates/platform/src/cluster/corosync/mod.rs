@@ -106,6 +106,10 @@ impl ClusterStack for Corosync {
         false
     }
 
+    fn can_stay_split(&self) -> bool {
+        false
+    }
+
     fn pmxcfs_always_reconnects(&self) -> bool {
         true
     }
