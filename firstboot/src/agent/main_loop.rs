@@ -4,7 +4,7 @@
 mod actions;
 mod existing_cluster;
 mod founder_conflict;
-mod lone_founder;
+mod giving_way;
 mod serve;
 
 use std::io::Read;
@@ -95,7 +95,7 @@ pub(super) struct Agent<'a> {
     /// Set while this server must stop creating a cluster, and it is not known yet whether it has
     /// begun. If it has not, this message is announced.
     pending_yield: Option<String>,
-    lone_examination: existing_cluster::LoneExamination,
+    lone_examination: giving_way::LoneExamination,
     /// When `cias run` is to be tried again.
     retry_at: Option<Duration>,
     backoff: Backoff,
@@ -138,6 +138,10 @@ impl<'a> Agent<'a> {
         let timing = DiscoveryTiming::default().sped_up(time_scale);
         let mut election =
             FounderElection::new(me, timing, parts.nonces, fastrand::u64(..), Duration::ZERO);
+        // A gateway VM cannot answer before there is a cluster.
+        if parts.site.role.wait_for_lan && parts.site.gateway.is_none() {
+            election.require_lan_sign();
+        }
         if let Some(held) = parts.held_address {
             election.set_offered(held);
         }
@@ -178,7 +182,7 @@ impl<'a> Agent<'a> {
             had_quorum: false,
             job: None,
             pending_yield: None,
-            lone_examination: existing_cluster::LoneExamination::default(),
+            lone_examination: giving_way::LoneExamination::default(),
             retry_at: None,
             backoff: Backoff::default(),
             vip: parts.vip,
@@ -288,7 +292,7 @@ impl<'a> Agent<'a> {
         }
         self.record_creation_begun()?;
         self.try_finish_yield()?;
-        self.give_way_to_larger_cluster(now)?;
+        self.give_way_to_other_cluster(now)?;
 
         // The membership check can write to the ledger and start services, which a stopped server
         // must not.
@@ -328,7 +332,7 @@ impl<'a> Agent<'a> {
     }
 
     fn check_link(&mut self, now: Duration) -> Result<()> {
-        self.choose_interface()?;
+        self.choose_interface(now)?;
 
         let has_carrier = self
             .link
@@ -350,9 +354,11 @@ impl<'a> Agent<'a> {
 
     /// Opens the link on the interface that the agent should use now, which changes during the
     /// setup.
-    fn choose_interface(&mut self) -> Result<()> {
+    fn choose_interface(&mut self, now: Duration) -> Result<()> {
         let obstacle = match interfaces::lan_interface(self.root) {
-            Ok(name) if self.link.as_ref().is_some_and(|link| link.name() == name) => None,
+            Ok(name) if self.link.as_ref().is_some_and(|link| link.name() == name) => {
+                self.describe_isolation(now)
+            }
             Ok(name) => {
                 self.link = EthernetLink::open(name)?;
                 if self.link.is_some() {

@@ -10,6 +10,7 @@ use cias_host::system::System;
 use cias_platform::cluster::{self, daemon, database, pvecm, stack};
 use cias_site::{NodeIdentity, Site};
 
+use super::enrol::kept_key;
 use super::join::trust;
 use super::membership::{self, ClusterObservation, MembershipState};
 use super::networks::links;
@@ -42,6 +43,7 @@ impl CreateClusterStep {
         let links = links::from_site(system.runner, &self.site, self.identity.address)?;
         root_keys::back_up(&system.root)?;
         trust::keep_root_key(system)?;
+        kept_key::keep(&system.root, &self.site)?;
 
         database::set_aside_stale_key(&system.root)?;
 

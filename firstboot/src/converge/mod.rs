@@ -3,6 +3,7 @@
 pub(crate) mod adopt;
 pub(crate) mod bond;
 pub mod identity;
+pub(crate) mod merge;
 pub mod network;
 pub mod node;
 pub mod plan;

@@ -1,5 +1,6 @@
 //! A removed node that boots again: it starts no service of the cluster, and joins once more
-//! with the settings that its administrator has made.
+//! with the settings that its administrator has made. A founder that [merges](super::merge) into
+//! another cluster takes the same way.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -10,6 +11,7 @@ use cias_host::system::{Sysroot, System};
 use cias_host::wait::Wait;
 use cias_host::{files, logging};
 use cias_platform::cluster::node_files;
+use cias_platform::cluster::snapshot::SAVED_SNAPSHOT_FILE;
 use cias_platform::{command, pmxcfs};
 use cias_site::{NodeIdentity, installed};
 use serde::{Deserialize, Serialize};
@@ -17,8 +19,8 @@ use serde::{Deserialize, Serialize};
 use super::adopt;
 use crate::cluster::{database, last_cluster, peers};
 use crate::master::elector::view::ElectorView;
-use crate::services::{keepalived, moosefs};
-use crate::state::journal::{Journal, JournalState};
+use crate::services::{hooks, keepalived, moosefs};
+use crate::state::journal::{self, Journal, JournalState};
 use crate::state::step::{Step, StepFinding};
 use crate::state::{agent, pause, port_delay, role, runtime};
 
@@ -32,6 +34,9 @@ const REBOOT_TIMEOUT: Duration = Duration::from_mins(2);
 /// Holds the identity of a removed server, until it has joined again and has its settings back.
 const FORMER_IDENTITY_FILE: &str = "/var/lib/cias/former-identity.json";
 
+/// Follows the node's name in [`pause::REJOIN_MARKER`] if it has given up a cluster of its own.
+const MERGE_SUFFIX: &str = " merges";
+
 /// The content of [`FORMER_IDENTITY_FILE`].
 #[derive(Serialize, Deserialize)]
 struct FormerNode {
@@ -43,6 +48,9 @@ struct FormerNode {
     /// Tells a reset that is repeated after a power cut from that of another removal.
     #[serde(default)]
     is_resetting: bool,
+    /// The identity is from a cluster that was given up. In the new one, that name is another server's.
+    #[serde(default)]
+    is_of_other_cluster: bool,
 }
 
 impl FormerNode {
@@ -59,11 +67,17 @@ impl FormerNode {
     }
 
     fn into_names(mut self) -> Vec<String> {
-        self.earlier_names.push(self.identity.name);
+        if !self.is_of_other_cluster {
+            self.earlier_names.push(self.identity.name);
+        }
         self.earlier_names
     }
 
-    fn begin_reset(root: &Sysroot, identity: &NodeIdentity) -> Result<()> {
+    fn begin_reset(
+        root: &Sysroot,
+        identity: &NodeIdentity,
+        is_of_other_cluster: bool,
+    ) -> Result<()> {
         let earlier_names = match Self::read(root)? {
             Some(former) if former.is_resetting => former.earlier_names,
             Some(former) => former.into_names(),
@@ -73,6 +87,7 @@ impl FormerNode {
             identity: identity.clone(),
             earlier_names,
             is_resetting: true,
+            is_of_other_cluster,
         };
         former.write(root)
     }
@@ -144,18 +159,22 @@ pub(super) fn reset_removed_node(system: &System, journal: &mut Journal) -> Resu
     let Some(name) = files::read_editable(&root.path(pause::REJOIN_MARKER))? else {
         return Ok(());
     };
-    let name = name.trim();
+    let is_merge = name.ends_with(MERGE_SUFFIX);
+    let name = name.trim_end_matches(MERGE_SUFFIX).trim();
     if root.exists(runtime::AGENT_STATUS_FILE) {
         // The agent has already run in this boot, so the reboot is still to come.
         return Ok(());
     }
 
-    files::write(&root.path(installed::NEVER_FOUNDER_MARKER), "", 0o644)?;
+    // Two founders may have given way to each other, and must then be able to elect a new one.
+    if !is_merge {
+        files::write(&root.path(installed::NEVER_FOUNDER_MARKER), "", 0o644)?;
+    }
     adopt::hold_services(system)?;
 
     // If the journal has no identity, an interrupted run has got beyond this point.
     if let Some(identity) = &journal.state().identity {
-        FormerNode::begin_reset(root, identity)?;
+        FormerNode::begin_reset(root, identity, is_merge)?;
     }
 
     let backup_dir = database::create_backup_dir(root, "removed")?;
@@ -173,6 +192,9 @@ pub(super) fn reset_removed_node(system: &System, journal: &mut Journal) -> Resu
         )?;
     }
     move_entries(root, moosefs::MFS_DATA_DIR, &format!("{backup_dir}/mfs"))?;
+    if is_merge {
+        forget_own_cluster(root)?;
+    }
 
     peers::save(root, &[])?;
     keepalived::step::remove_own_config(root)?;
@@ -191,6 +213,27 @@ pub(super) fn reset_removed_node(system: &System, journal: &mut Journal) -> Resu
         "this server is no longer {name}: its guests' disks are in {guest_disks_dir}, its database and a copy of {INTERFACES_FILE} in {backup_dir}"
     );
     files::remove(&root.path(pause::REJOIN_MARKER))
+}
+
+/// Has the next boot turn this founder into a new server.
+pub(super) fn mark_for_merge(root: &Sysroot) -> Result<()> {
+    let name = journal::read_identity(root)?.name;
+    files::write(&root.path(pause::REJOIN_MARKER), name + MERGE_SUFFIX, 0o644)
+}
+
+/// Removes the records that a removed node keeps, because it returns to the same cluster.
+fn forget_own_cluster(root: &Sysroot) -> Result<()> {
+    hooks::forget_cluster_runs(root)?;
+    files::remove(&root.path(SAVED_SNAPSHOT_FILE))?;
+    files::remove(&root.path(moosefs::creation::CREATION_MARKER))
+}
+
+/// Ends the return of a server that has become a founder, which has no [`RestoreSettingsStep`].
+pub(super) fn forget_former_identity(root: &Sysroot) -> Result<()> {
+    if root.exists(FORMER_IDENTITY_FILE) {
+        files::remove(&root.path(FORMER_IDENTITY_FILE))?;
+    }
+    Ok(())
 }
 
 /// Moves what is in `from`. An entry gets a number if an earlier removal has left one of its name in
@@ -290,8 +333,8 @@ mod tests {
             for (node, file) in [(&first, "host.fw"), (&second, "lrm_status")] {
                 remove_with(node, file);
                 // A power cut makes the reset begin twice.
-                FormerNode::begin_reset(&root, node).unwrap();
-                FormerNode::begin_reset(&root, node).unwrap();
+                FormerNode::begin_reset(&root, node, false).unwrap();
+                FormerNode::begin_reset(&root, node, false).unwrap();
                 FormerNode::end_reset(&root).unwrap();
             }
             let step = RestoreSettingsStep::new(&third);

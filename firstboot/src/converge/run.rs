@@ -351,6 +351,9 @@ fn run_provision_stage(system: &System, site: &LazySite, journal: &mut Journal) 
         ));
     }
 
+    if journal.state().has_founder_identity() {
+        rejoin::forget_former_identity(&system.root)?;
+    }
     site_file::prepare_newcomer(&system.root, journal)?;
     match provision_with(site.get(&system.root)?, system, journal) {
         Err(error) if error.is::<SiteFileReplaced>() => {

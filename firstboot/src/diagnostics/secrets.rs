@@ -11,13 +11,15 @@ use cias_site::decode::decode;
 use cias_site::redact::{is_secret_key, looks_like_key_material};
 
 use super::filter::{MIN_SECRET_LENGTH, SecretFilter};
+use crate::cluster::enrol::kept_key::KEPT_JOIN_KEY_FILE;
 use crate::services::moosefs::auth;
 
 /// The `.toml` files here have the site's secrets, even if they cannot be loaded as a site.
 const SITE_FILES_DIRECTORY: &str = "/etc/cias";
 
 /// Files that are secrets as a whole.
-const SECRET_FILES: [&str; 8] = [
+const SECRET_FILES: [&str; 9] = [
+    KEPT_JOIN_KEY_FILE,
     "/etc/cluster/corosync.authkey",
     "/etc/corosync/authkey",
     pmxcfs::TICKET_KEY,

@@ -298,7 +298,7 @@ impl Event {
             subject.clone(),
             &format!("{subject}: {other}"),
         );
-        let way_out = "a serving Master goes on, and of two neither touches the other: a person decides which cluster is to stay, and installs the servers of the other one again";
+        let way_out = "a lone founder without guests or data joins the other cluster by itself, and `cias status` on its console says what keeps it from that; of two larger clusters, a person decides which is to stay, and installs the servers of the other one again";
         Self {
             remedy: way_out.to_owned(),
             ..event

@@ -12,8 +12,11 @@ pub(crate) const LEFT_MARKER: &str = "/var/lib/cias/left";
 /// The cluster is being created again. The file names the node that rebuilds it.
 pub(crate) const REBUILDING_MARKER: &str = "/var/lib/cias/rebuilding";
 
-/// This node was removed, and its next boot turns it into a new node.
+/// This node was removed or has given up its cluster, and its next boot turns it into a new node.
 pub(crate) const REJOIN_MARKER: &str = "/var/lib/cias/anew";
+
+/// This founder is giving up its cluster. Unlike the other markers, this one ends with the boot.
+pub(crate) const MERGING_MARKER: &str = "/run/cias/merging";
 
 /// The node whose rebuild has reached this one.
 pub(crate) fn rebuilder(root: &Sysroot) -> Result<Option<String>> {
@@ -29,6 +32,8 @@ pub(crate) fn ensure_not_paused(root: &Sysroot) -> Result<()> {
         format!(
             "the cluster is being rebuilt: if that was cut short, `cias rebuild` on {node} goes on"
         )
+    } else if root.try_exists(MERGING_MARKER)? {
+        "this founder gives up its cluster, and joins the other one after a reboot".to_owned()
     } else if root.try_exists(REJOIN_MARKER)? {
         "this server was removed from its cluster, and joins as a new node after a reboot"
             .to_owned()

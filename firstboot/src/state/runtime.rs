@@ -43,7 +43,7 @@ pub struct RuntimeStatus {
     /// The interface on which the agent sends and receives.
     #[serde(rename = "port")]
     pub(crate) interface: Option<String>,
-    /// Why the agent uses no interface.
+    /// Why the agent uses no interface, or waits for it to pass frames.
     #[serde(rename = "silent")]
     pub(crate) silence_reason: Option<String>,
     /// Does the interface have a link?
@@ -62,6 +62,9 @@ pub struct RuntimeStatus {
     pub refused: Option<String>,
     /// Other founders or Masters that the agent has heard.
     pub rivals: Vec<String>,
+    /// Why this lone founder does not join another cluster of its site.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) merge_obstacle: Option<String>,
     /// Another machine uses this one's id.
     #[serde(rename = "twin")]
     pub has_duplicate_id: bool,
@@ -192,6 +195,7 @@ impl RuntimeStatus {
         for id in &self.rivals {
             problems.push(format!("another founder or Master is there: {id}"));
         }
+        problems.extend(self.merge_obstacle.clone());
         for reason in &self.founder_obstacles {
             problems.push(format!("no server here may create a cluster: {reason}"));
         }

@@ -342,7 +342,7 @@ fn two_founders_that_meet_report_it_on_the_console_and_by_mail_and_the_lower_one
     lower.wait_for_phase("stopped");
     let rival = |id: &str| format!("another founder or Master is there: {id}");
     let stopped = format!(
-        "this machine has begun to create a cluster and {master_id} leads one already; which of them"
+        "this machine has begun to create a cluster and {master_id} leads one already: it joins that"
     );
 
     for (server, subject, sentence) in [

@@ -5,6 +5,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
 
+use crate::nic_probing::add_gateway;
 use crate::support::has_ended;
 use crate::support::network::{TestNetwork, until, wait};
 use crate::support::server::Server;
@@ -154,7 +155,7 @@ fn wait_for_address(server: &Server) {
     assert_eq!(given["stopped"], Value::Null);
 }
 
-/// Asserts that the agent stops and saves the reason.
+/// Asserts that the agent stops, saves the reason, and reboots as a new server.
 fn assert_stops(server: &Server) {
     let stopped = server.wait_for("the agent to stop", |published| {
         published["stopped"].is_string()
@@ -169,7 +170,8 @@ fn assert_stops(server: &Server) {
         .as_str()
         .unwrap()
         .to_owned();
-    assert!(kept.contains("reinstall this server"), "{kept}");
+    assert!(kept.contains("it joins that by itself"), "{kept}");
+    wait_for_reboot(server);
 }
 
 #[test]
@@ -267,4 +269,119 @@ fn a_pinned_founder_that_has_heard_its_cluster_creates_none_even_after_a_restart
         published.to_string().contains("has heard a cluster")
     });
     assert_eq!(published["phase"], "candidate");
+}
+
+fn has_rebooted(server: &Server) -> bool {
+    server
+        .node
+        .read("calls")
+        .lines()
+        .any(|call| call.starts_with("reboot"))
+}
+
+fn wait_for_reboot(server: &Server) {
+    server.wait_for("a reboot", |_| has_rebooted(server));
+}
+
+/// Starts a Master of priority 10 and one of priority 60, each on its own network.
+fn lone_masters() -> [(Server, TestNetwork); 2] {
+    let masters = [(1, 10), (2, 60)].map(|(number, priority)| {
+        let mut lan = TestNetwork::new();
+        let site = format!("[role]\npriority = {priority}\n");
+        (Server::new(&mut lan, number, &site), lan)
+    });
+    for (server, _) in &masters {
+        server.wait_until_settled();
+        server.wait_for_phase("serving");
+    }
+    masters
+}
+
+#[test]
+fn the_lower_of_two_lone_masters_starts_over_and_gets_an_address_from_the_other() {
+    needs_root!();
+    let [(mut lower, mut own_lan), (higher, mut other_lan)] = lone_masters();
+    own_lan.connect_to(&mut other_lan);
+    wait_for_reboot(&lower);
+
+    lower.kill(Signal::SIGKILL);
+    std::fs::remove_dir_all(lower.node.path("run/cias")).unwrap();
+    lower.node.assert_exit(6, &["run", "--stage", "identity"]);
+    lower.start();
+    until("the assigned name", || {
+        lower.node.read("etc/hostname") == "pve-rack-a-1-1\n"
+    });
+    assert!(
+        lower
+            .node
+            .read("var/lib/cias/join-key")
+            .contains("PRIVATE KEY")
+    );
+
+    let published = higher.wait_for("the end of the conflict", |published| {
+        published["rivals"][0].is_null()
+    });
+    assert_eq!(published["phase"], "serving");
+}
+
+#[test]
+fn an_unused_master_gives_way_to_a_lower_one_that_is_in_use() {
+    needs_root!();
+    let [(lower, mut own_lan), (higher, mut other_lan)] = lone_masters();
+    lower.node.put("var/lib/vz/dump/precious", "x");
+    own_lan.connect_to(&mut other_lan);
+    wait_for_reboot(&higher);
+    assert_eq!(lower.published()["phase"], "serving");
+    assert!(!has_rebooted(&lower));
+}
+
+#[test]
+fn a_master_that_is_in_use_gives_way_only_when_its_administrator_says_so() {
+    needs_root!();
+    let [(lower, mut own_lan), (higher, mut other_lan)] = lone_masters();
+    for server in [&lower, &higher] {
+        server.node.put("var/lib/vz/dump/precious", "x");
+    }
+    own_lan.connect_to(&mut other_lan);
+    for server in [&higher, &lower] {
+        let published = server.wait_for("the obstacle", |published| {
+            published["merge_obstacle"].is_string()
+        });
+        assert_eq!(published["phase"], "serving");
+    }
+    let (status, _) = lower.node.assert_exit(0, &["status"]);
+    assert!(
+        status.contains("precious") && status.contains("/run/cias/give-way"),
+        "{status}"
+    );
+
+    lower.node.put("run/cias/give-way", "");
+    wait_for_reboot(&lower);
+    assert!(!has_rebooted(&higher));
+}
+
+#[test]
+fn a_server_that_hears_nothing_says_so_and_creates_its_cluster_once_the_router_answers() {
+    needs_root!();
+    let mut lan = TestNetwork::new();
+    let server = Server::new(&mut lan, 1, "[role]\nwait_for_lan = true\n");
+    let published = server.wait_for("the reason", |published| {
+        published["silent"]
+            .to_string()
+            .contains("hears neither the router")
+    });
+    assert_eq!(published["phase"], "listening");
+
+    let _router = add_gateway(&mut lan);
+    assert_eq!(server.wait_for_phase("serving")["silent"], Value::Null);
+}
+
+#[test]
+fn a_lone_server_does_not_wait_for_the_gateway_vm() {
+    needs_root!();
+    let mut lan = TestNetwork::new();
+    let site = "[role]\nwait_for_lan = true\n[network]\nwan_address = '192.168.56.101/24'\nwan_gateway = '192.168.56.1'\n\
+                [gateway]\nkind = 'appliance'\nproxmox_address = '192.168.56.102'\nnas_address = '192.168.56.103'\nvm_addresses = ['192.168.56.104']\n";
+    Server::new(&mut lan, 1, site)
+        .wait_for("its election", |published| published["role"] == "founder");
 }

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use cias_host::testing::cluster::{conf, members};
 
-const COMMANDS: [(&str, &str); 10] = [
+const COMMANDS: [(&str, &str); 11] = [
     (
         "hostname",
         "read name < $ROOT/etc/hostname; echo $name > $ROOT/proc/sys/kernel/hostname",
@@ -15,6 +15,7 @@ const COMMANDS: [(&str, &str); 10] = [
         "for link in $ROOT/etc/rc2.d/K??$1; do test ! -L $link || /bin/mv $link $ROOT/etc/rc2.d/S20$1; done",
     ),
     ("udevadm", "true"),
+    ("reboot", "true"),
     ("ifdown", "true"),
     ("ifup", "true"),
     ("invoke-rc.d", "true"),

@@ -10,7 +10,7 @@ use crate::base::ImageVariant;
 use crate::context::{Lab, Scenario};
 use crate::net::LabNetwork;
 use crate::node_shell::{create_guest_command, online_count_is, quorum_is};
-use crate::rack::{NODE_NAMES, Rack};
+use crate::rack::{NODE_NAMES, Rack, Traffic};
 
 /// All scenarios of this module.
 pub(crate) const ALL: &[Scenario] = &[
@@ -19,6 +19,18 @@ pub(crate) const ALL: &[Scenario] = &[
         description: "three servers in containers elect a founder and form a cluster, whose services outlive a restart of our daemons",
         image: ImageVariant::Services,
         run: cluster_forms,
+    },
+    Scenario {
+        name: "silent-ports",
+        description: "behind switch ports that pass nothing one server waits and two create a cluster each, and all become one cluster afterwards",
+        image: ImageVariant::Services,
+        run: silent_ports,
+    },
+    Scenario {
+        name: "corosync-split",
+        description: "two of three nodes stay apart in corosync until the agent of one stops cman, and then have quorum",
+        image: ImageVariant::Services,
+        run: corosync_split,
     },
     Scenario {
         name: "join-cut",
@@ -89,6 +101,69 @@ fn cluster_forms(lab: &Lab) -> Result<()> {
     if rack.platform == Platform::Pve9 {
         check_units(&rack)?;
     }
+    Ok(())
+}
+
+fn silent_ports(lab: &Lab) -> Result<()> {
+    let net = LabNetwork::new()?;
+    let mut rack = unpinned_rack(lab, &net, "silent-ports")?;
+    for (index, waits) in [false, false, true].into_iter().enumerate() {
+        rack.site["role"]["wait_for_lan"] = value(waits);
+        rack.add_server()?;
+        rack.drop_traffic(Traffic::Port(index))?;
+        rack.servers[index].power_on()?;
+    }
+    rack.wait_on(2, "grep 'hears neither the router' /etc/issue")?;
+    for index in [0, 1] {
+        rack.wait_on(index, "cias status | grep '(founder, .*): done'")?;
+        rack.wait_on(index, "ls /data/*/cias-recovery/*/bundle")?;
+    }
+    rack.servers[2].run("grep listening /run/cias/agent.json")?;
+    rack.note("two servers have a cluster each, and the third waits");
+
+    for index in [0, 1] {
+        rack.pass_traffic(Traffic::Port(index))?;
+    }
+    rack.retry(|| {
+        ensure!(rack.boot_counts().contains(&2), "no founder has rebooted");
+        Ok(())
+    })?;
+    rack.note("one founder has given way");
+    rack.pass_traffic(Traffic::Port(2))?;
+    rack.wait_until_healthy(3)?;
+
+    let boots = rack.boot_counts();
+    ensure!(
+        boots.iter().sum::<u32>() == 4,
+        "found {boots:?} boots, wanted one reboot"
+    );
+    rack.retry(|| rack.check_storage())?;
+    rack.wait_on_each("hostname | dd of=/mnt/mfs/a/$HOSTNAME conv=fsync")?;
+    rack.wait_on_each("[ ! -e /var/lib/cias/join-key ] && ! cias status | grep 'another founder'")?;
+    // The bundles of the cluster that was given up would confuse a recovery.
+    rack.wait_on_each("[ $(ls /data/*/cias-recovery | grep -cEx '[0-9a-f]{16}') = 1 ]")
+}
+
+/// The switch stands in for the bug of corosync 1.4.5, which the lab's corosync does not have: it
+/// keeps the nodes apart until one has stopped cman.
+fn corosync_split(lab: &Lab) -> Result<()> {
+    let net = LabNetwork::new()?;
+    let mut rack = Rack::new(lab, &net, "corosync-split")?;
+    rack.form_cluster(3)?;
+    let master = rack.wait_for_holder_of_vip()?;
+    let other = (master + 1) % 3;
+    let masters_corosync = rack.servers[master].run("pgrep -x corosync")?;
+
+    rack.drop_traffic(Traffic::Corosync)?;
+    rack.cut_power(&[(master + 2) % 3])?;
+    rack.wait_on(
+        other,
+        "grep 'stays apart.*restarts cman' /var/log/cias/agent.log && ! pgrep -x corosync",
+    )?;
+    rack.pass_traffic(Traffic::Corosync)?;
+
+    rack.wait_on_each("hostname >/etc/pve/from-$HOSTNAME")?;
+    rack.servers[master].run_expecting("pgrep -x corosync", 0, &[&masters_corosync])?;
     Ok(())
 }
 

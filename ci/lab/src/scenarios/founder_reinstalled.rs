@@ -10,7 +10,7 @@ use crate::rack::{NODE_NAMES, Rack, Traffic};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "founder-reinstalled",
-    description: "a held address is skipped; a reinstalled pinned founder joins its cluster, or gives way to it if it has created another",
+    description: "a held address is skipped; a reinstalled pinned founder joins its cluster, even if it has created another",
     image: ImageVariant::Services,
     run: founder_reinstalled,
 };
@@ -55,25 +55,21 @@ fn give_way_as_lone_founder(rack: &Rack) -> Result<()> {
     rack.wait_on(0, "cias status | grep -F '(founder, 10.254.0.1): done'")?;
 
     let founder = &rack.servers[0];
-    founder.run("touch /var/lib/vz/precious")?;
+    founder.run("echo precious | dd of=/mnt/mfs/a/precious conv=fsync")?;
     for traffic in separation {
         rack.pass_traffic(traffic)?;
     }
-    rack.wait_on(
-        0,
-        "grep 'keeps its addresses.*precious' /var/log/cias/agent.log",
-    )?;
-    founder.run("ip address | grep -F ' 10.254.0.1/' && rm /var/lib/vz/precious")?;
+    rack.wait_on(0, "grep 'does not join.*has data' /var/log/cias/agent.log")?;
+    founder.run("ip address | grep -F ' 10.254.0.1/' && touch /run/cias/give-way")?;
 
-    rack.wait_on(
-        0,
-        "cias status | grep 'larger cluster' && ! ip address | grep -E 'inet (10|192)[.]'",
-    )?;
+    rack.wait_on(0, "cias status | grep -F '(node, 10.254.0.1)'")?;
+    rack.wait_until_joined(3)?;
+    founder.run("grep -r precious /data/*/cias-recovery/other-chunks-*")?;
     rack.wait_for_holder_of_vip()?;
     // The nodes may have reached the wrong metadata server meanwhile.
-    for index in [1, 2] {
+    for index in 0..3 {
         rack.wait_on(index, "hostname | dd of=/mnt/mfs/a/$HOSTNAME conv=fsync")?;
     }
-    rack.note("the lone founder has given up its addresses");
+    rack.note("the lone founder has set its data aside, and joined");
     Ok(())
 }

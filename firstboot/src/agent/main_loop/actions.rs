@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use cias_election::founder::MachineId;
-use cias_election::founder::output::DiscoveryEvent;
+use cias_election::founder::output::{DiscoveryEvent, PendingRequest};
 use cias_election::founder::rank::DiscoveryPhase;
 use cias_host::logging::record_error;
 use cias_host::{clock, interfaces};
@@ -130,7 +130,7 @@ impl Agent<'_> {
                     self.notify(AgentNotice::Rival(other));
                     self.status.rivals.push(other.to_string());
                 }
-                DiscoveryEvent::IdentityRequested(pending) => self.ledger.request_identity(pending),
+                DiscoveryEvent::IdentityRequested(pending) => self.handle_identity_request(pending),
                 DiscoveryEvent::Offered(offer) => {
                     self.set_clock(offer.time);
                     self.saved.elected = false;
@@ -165,22 +165,33 @@ impl Agent<'_> {
         Ok(())
     }
 
+    fn handle_identity_request(&mut self, pending: PendingRequest) {
+        // A founder that asks for an identity has given up its cluster.
+        let id = pending.from.to_string();
+        self.status.rivals.retain(|rival| *rival != id);
+
+        if pending.request.held_address.is_none() {
+            self.postpone_lone_examination();
+        }
+        self.ledger.request_identity(pending);
+    }
+
     fn stop_for_other_founder(&mut self, other: MachineId) -> Result<()> {
         let leader = self
             .election
             .leader(self.started.elapsed())
             .filter(|leader| leader.id == other);
-        let remedy = if self.is_pinned
+        let pin_advice = if self.is_pinned
             && leader.is_some_and(|leader| leader.priority == PINNED_PRIORITY)
         {
-            "role.founder pins both, as it does where servers of one chassis share a serial number: pin the one by a MAC address in the site file \
-             that the image is built from, and reinstall the other from that image"
+            "; role.founder pins both, as it does where servers of one chassis share a serial number: pin the one by a MAC address in the site file \
+             that the image is built from"
         } else {
-            "reinstall this server to have it join the other"
+            ""
         };
 
         let reason = format!(
-            "this machine has begun to create a cluster and {other} leads one already; which of them is to go on must be decided by a person: {remedy}"
+            "this machine has begun to create a cluster and {other} leads one already: it joins that by itself, unless it has other nodes, guests or data{pin_advice}"
         );
         self.stop(StopReason {
             reason,
@@ -189,7 +200,7 @@ impl Agent<'_> {
         self.step_back(false)
     }
 
-    /// Stops this server. It does nothing more, even after a restart, until the administrator acts.
+    /// Stops this server. It sets nothing up any more, even after a restart.
     pub(super) fn stop(&mut self, stopped: StopReason) -> Result<()> {
         self.reporter
             .announce(&format!("STOPPED: {}", stopped.reason));

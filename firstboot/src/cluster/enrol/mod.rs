@@ -1,6 +1,7 @@
 //! Enrolment: how a server with an identity is admitted to the cluster, over ssh and one server at
 //! a time (docs/dev/joining.md).
 
+pub(crate) mod kept_key;
 pub mod keys;
 pub(crate) mod late_confirmation;
 pub(crate) mod manage;

@@ -11,9 +11,9 @@ use cias_host::outcome::ErrorClass;
 use cias_host::runner::{CancelToken, Command, RunningCommand};
 use cias_host::system::System;
 use cias_site::Site;
-use cias_site::keys::REMOVED_JOIN_KEY;
 
 use super::trust;
+use crate::cluster::enrol::kept_key;
 use crate::cluster::enrol::protocol::{self, JoinRequest, JoinWelcome, MasterMessage, NodeMessage};
 
 /// On a tmpfs, so that the join key does not survive a power cut.
@@ -51,11 +51,9 @@ impl JoinSession {
 
         // A node that was removed has no join key any more, and the Master accepts its root's key
         // instead.
-        let lacks_join_key = site.secrets.join_key == REMOVED_JOIN_KEY;
-        let secret = if lacks_join_key {
-            system.root.read_text(trust::ROOT_PRIVATE_KEY)?
-        } else {
-            site.secrets.join_key.clone()
+        let secret = match kept_key::find_join_key(&system.root, site)? {
+            Some(key) => key,
+            None => system.root.read_text(trust::ROOT_PRIVATE_KEY)?,
         };
         files::write(&key, format!("{}\n", secret.trim()), 0o600)?;
         files::write(

@@ -144,6 +144,13 @@ impl HookJournal {
     }
 }
 
+/// Forgets the runs of the cluster's hooks, which must not count as done in another cluster.
+pub(crate) fn forget_cluster_runs(root: &Sysroot) -> Result<()> {
+    let mut journal = HookJournal::read(root)?;
+    journal.cluster.clear();
+    journal.save(root)
+}
+
 /// What `node` has published; `None` until its setup is done.
 pub(super) fn node_runs(root: &Sysroot, node: &str) -> Result<Option<HookRuns>> {
     read_shared(root, &pmxcfs::cias::node_hooks(node))

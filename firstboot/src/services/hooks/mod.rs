@@ -22,6 +22,7 @@ use cias_site::hooks::{Hook, HookScope};
 use cias_site::{Site, installed};
 use nix::fcntl::Flock;
 
+pub(crate) use self::journal::forget_cluster_runs;
 use self::journal::{HookJournal, HookResult, HookRun};
 use self::schedule::{HookProgress, NodeProgress};
 pub(crate) use self::schedule::{HookState, HookStatus};

@@ -10,7 +10,7 @@ use cias_site::{Site, web_console_url};
 /// The file's name in the management directories.
 pub(crate) const NETWORK_CONF_NAME: &str = "cias-network.conf";
 
-const HEADER_COMMENT: &str = "# The cluster's addresses. cias maintains its own keys and keeps yours. \
+pub(crate) const NETWORK_CONF_HEADER: &str = "# The cluster's addresses. cias maintains its own keys and keeps yours. \
                     Add a PAGE_NAME key for each management page of your own.";
 
 /// The prefix of the keys of management pages.
@@ -93,7 +93,7 @@ pub(crate) fn corrected(root: &Sysroot, existing: Option<&str>, site: &Site) -> 
         parse_assignment(line).is_none_or(|(key, _)| wanted.iter().all(|(ours, _)| *ours != key))
     };
     let mut text: String = existing
-        .unwrap_or(HEADER_COMMENT)
+        .unwrap_or(NETWORK_CONF_HEADER)
         .split_inclusive('\n')
         .filter(is_foreign)
         .collect();
@@ -141,7 +141,7 @@ mod tests {
                       MASTER=\"10.254.0.254\"\nFOUNDER=\"10.254.0.1\"\nWAN_ADDRESS=\"192.168.56.101/24\"\nWAN_GATEWAY=\"192.168.56.1\"\n\
                       NAS=\"nas-rack-a-1-1=10.253.1.1\"\nPAGE_MASTER=\"https://10.254.0.254:8006/\"\n\
                       PAGE_WAN_MASTER=\"https://192.168.56.101:8006/\"\n";
-        assert_eq!(text, format!("{HEADER_COMMENT}\n{wanted}"));
+        assert_eq!(text, format!("{NETWORK_CONF_HEADER}\n{wanted}"));
         assert_eq!(corrected(Some(&text), &site(more)), None);
     }
 

@@ -17,12 +17,13 @@ use cias_host::wait::Wait;
 use cias_host::{files, mounts};
 use nix::sys::statvfs::statvfs;
 
+use super::chunk_file::BLOCK_BYTES;
 use super::daemon::services_were_stopped;
 use super::mount_point::{MFS_MOUNT_POINT, is_moosefs_mounted};
 use super::old_mount;
 use crate::state::journal;
 
-pub(crate) const PROBE_DIR: &str = "/mnt/mfs/.cias-probes";
+const PROBE_DIR: &str = "/mnt/mfs/.cias-probes";
 
 const PROBE_TEXT: &[u8] = b"written by cias write-probe\n";
 
@@ -107,14 +108,16 @@ pub(super) fn recorded_inodes(root: &Sysroot) -> BTreeSet<u64> {
 
 /// Whether a chunk's file on a data disk has only the one block of a probe.
 pub(crate) fn is_probe_chunk(path: &Path) -> bool {
-    const BLOCK_BYTES: usize = 64 << 10;
-    let has_one_block = path
-        .metadata()
-        .is_ok_and(|file| file.len() < 2 * BLOCK_BYTES as u64);
-    has_one_block
-        && std::fs::read(path).is_ok_and(|bytes| {
-            bytes[bytes.len().saturating_sub(BLOCK_BYTES)..].starts_with(PROBE_TEXT)
-        })
+    read_single_block(path).is_some_and(|block| block.starts_with(PROBE_TEXT))
+}
+
+/// The data in a chunk's file; `None` if that has several blocks, or is unreadable.
+pub(crate) fn read_single_block(path: &Path) -> Option<Vec<u8>> {
+    if path.metadata().ok()?.len() >= 2 * BLOCK_BYTES as u64 {
+        return None;
+    }
+    let mut bytes = std::fs::read(path).ok()?;
+    Some(bytes.split_off(bytes.len().saturating_sub(BLOCK_BYTES)))
 }
 
 /// Whether a probe uses the mount, and no other process, loop device or container does.

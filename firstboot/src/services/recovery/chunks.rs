@@ -75,5 +75,8 @@ pub(crate) fn set_aside(root: &Sysroot, point: &str) -> Result<()> {
 
     // The chunkserver would trust this list of its chunks.
     files::remove(&disk.join(".chunkdb"))?;
-    files::rename(&disk.join(ID_FILE), &aside.join(ID_FILE))
+    if disk.join(ID_FILE).try_exists()? {
+        files::rename(&disk.join(ID_FILE), &aside.join(ID_FILE))?;
+    }
+    Ok(())
 }

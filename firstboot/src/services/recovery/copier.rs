@@ -296,7 +296,7 @@ impl CopyWorker {
     /// Without a `fingerprint` no new bundle is written.
     fn update(&mut self, fingerprint: Option<[u8; 32]>) -> Result<()> {
         let _lock = store::lock(&self.root, &self.point)?;
-        if self.root.try_exists(RECOVERING_MARKER)? {
+        if self.root.try_exists(RECOVERING_MARKER)? || self.root.exists(pause::MERGING_MARKER) {
             self.current = None;
             return Ok(());
         }

@@ -56,6 +56,17 @@ pub(super) fn clusters_on(root: &Sysroot, point: &str) -> Result<Vec<String>> {
     Ok(names)
 }
 
+/// Hides the bundles of a `cluster` that was given up from [`find`].
+pub(crate) fn set_aside(root: &Sysroot, point: &str, cluster: &str) -> Result<()> {
+    let _lock = lock(root, point)?;
+    let directory = format!("{point}/{RECOVERY_DIR}/{cluster}");
+    if !root.try_exists(&directory)? {
+        return Ok(());
+    }
+    let aside = format!("{directory}.given-up-{}", cias_host::clock::unix_now());
+    files::rename(&root.path(&directory), &root.path(&aside))
+}
+
 /// The bundle of each cluster on the disk at `point`, and an error for each damaged one.
 pub(crate) fn find(root: &Sysroot, point: &str) -> Result<Vec<Result<FoundBundle>>> {
     let mut results = Vec::new();

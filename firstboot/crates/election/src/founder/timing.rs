@@ -15,6 +15,8 @@ pub struct DiscoveryTiming {
     /// How long after its last proof a founder that has taken its identity is waited for. It may be
     /// rebooting, which takes a server minutes.
     pub(crate) wait_for_founder: Duration,
+    /// How long a lone Master waits for a lower-ranking one to give way, before it does so itself.
+    pub(crate) wait_for_rival: Duration,
     /// How long a challenged peer has to give a proof.
     pub(crate) challenge_timeout: Duration,
     /// How long a peer without a proof may be silent before it is forgotten.
@@ -51,6 +53,7 @@ impl Default for DiscoveryTiming {
             claim: Duration::from_secs(10),
             proof_lifetime: Duration::from_secs(20),
             wait_for_founder: Duration::from_mins(5),
+            wait_for_rival: Duration::from_mins(1),
             challenge_timeout: Duration::from_secs(15),
             peer_timeout: Duration::from_secs(30),
             nonce_lifetime: Duration::from_secs(5),
@@ -77,6 +80,7 @@ impl DiscoveryTiming {
             claim: self.claim / factor,
             proof_lifetime: self.proof_lifetime / factor,
             wait_for_founder: self.wait_for_founder / factor,
+            wait_for_rival: self.wait_for_rival / factor,
             challenge_timeout: self.challenge_timeout / factor,
             peer_timeout: self.peer_timeout / factor,
             nonce_lifetime: self.nonce_lifetime / factor,

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::pmxcfs;
 
-const SAVED_SNAPSHOT_FILE: &str = "/var/lib/cias/etc-pve.json";
+pub const SAVED_SNAPSHOT_FILE: &str = "/var/lib/cias/etc-pve.json";
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SnapshotFile {

@@ -98,22 +98,32 @@ impl Simulation<'_> {
         self.set_member(next, true);
     }
 
-    /// As the agent does. No simulated server has guests.
-    pub(super) fn stop_if_lone_beside_larger_cluster(&mut self, index: usize) {
-        let node = &mut self.nodes[index];
-        let (Some(election), Some(cluster)) = (&mut node.election, node.disk.cluster) else {
+    /// Whether `node` has no cluster that has given another server an identity.
+    pub(super) fn is_alone(&self, node: &SimulatedNode) -> bool {
+        node.disk.cluster.is_none_or(|cluster| {
+            self.clusters[cluster].ledger.entries().next().is_none()
+                && self.assigned.keys().all(|(of, _)| *of != cluster)
+        })
+    }
+
+    /// A lone founder that has met another cluster starts over, as its agent has it do. No simulated
+    /// server has guests.
+    pub(super) fn give_way_if_alone(&mut self, index: usize) {
+        let is_alone = self.is_alone(&self.nodes[index]);
+        let Some(election) = &mut self.nodes[index].election else {
             return;
         };
 
-        let is_alone = self.clusters[cluster].ledger.entries().next().is_none()
-            && self.assigned.keys().all(|(of, _)| *of != cluster);
-        election.set_alone(is_alone);
-        if election.node_of_larger_cluster(self.now).is_some() {
-            election.set_stopped();
-            self.record(index, "is alone, and stops for a larger cluster");
-            if self.clusters.len() == 1 {
-                self.fail(&format!("node {index} gives up the only cluster"));
-            }
+        let phase = election.rank().phase;
+        election.set_alone(is_alone && phase == DiscoveryPhase::Serving);
+        let gives_way = election.node_of_prevailing_cluster(self.now).is_some();
+        if gives_way && self.clusters.len() == 1 {
+            self.fail(&format!("node {index} gives up the only cluster"));
+        }
+        if gives_way || (is_alone && phase == DiscoveryPhase::Stopped) {
+            self.record(index, "is alone, and starts over as a new server");
+            self.nodes[index].disk = SimulatedDisk::default();
+            self.boot(index, false);
         }
     }
 

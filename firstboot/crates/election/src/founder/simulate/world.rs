@@ -196,8 +196,11 @@ impl<'a> Simulation<'a> {
             return true;
         };
         match election.rank().phase {
+            DiscoveryPhase::Serving if self.is_alone(node) => {
+                self.nodes.iter().filter(|other| other.is_founder()).count() == 1
+            }
             DiscoveryPhase::Serving | DiscoveryPhase::Offered | DiscoveryPhase::Member => true,
-            DiscoveryPhase::Stopped => !self.plan.is_quiet(),
+            DiscoveryPhase::Stopped => !self.plan.is_quiet() && !self.is_alone(node),
             _ => {
                 let nobody_may_create = self.plan.priorities.iter().all(|priority| *priority == 0);
                 (election.has_no_possible_founder(self.now) && nobody_may_create)
@@ -274,7 +277,7 @@ impl<'a> Simulation<'a> {
         }
         let events = node.election.as_mut().map(|election| election.tick(now));
         self.handle_events(index, events.unwrap_or_default());
-        self.stop_if_lone_beside_larger_cluster(index);
+        self.give_way_if_alone(index);
         self.schedule_tick(index);
     }
 

@@ -27,6 +27,8 @@ impl FounderElection {
             .sent_nonces
             .contains_any(&[request.echo], now, self.timing.nonce_lifetime)
         {
+            // A founder that asks for an identity has given up its cluster.
+            self.rivals.retain(|rival| *rival != frame.from);
             events.push(DiscoveryEvent::IdentityRequested(PendingRequest {
                 from: frame.from,
                 nonce: frame.nonce,

@@ -1,5 +1,5 @@
-//! How a founder without other nodes notices a larger cluster of its site. Frames carry no cluster
-//! size, but any member that it hears belongs to a cluster of at least two.
+//! To which other cluster of its site a founder without other nodes gives way. Frames carry no
+//! cluster size, but any member that it hears belongs to a cluster of at least two.
 
 use std::time::Duration;
 
@@ -7,11 +7,15 @@ use super::FounderElection;
 use crate::founder::MachineId;
 use crate::founder::rank::{DiscoveryPhase, Rank};
 
-/// What a lone founder has heard of members: the last one of each kind, and when.
+/// What a lone founder has heard of other clusters.
 #[derive(Default)]
 pub(super) struct LoneFounder {
+    /// The last member that was heard, and when.
     heard: Option<(MachineId, Duration)>,
+    /// The last member that has proved to be alive, and when.
     proved: Option<(MachineId, Duration)>,
+    /// The highest-ranking other Master that is alive, and since when it has been that.
+    other_master: Option<(Rank, Duration)>,
 }
 
 impl FounderElection {
@@ -24,16 +28,38 @@ impl FounderElection {
         }
     }
 
-    /// A node of a larger cluster that has proved to be alive, if this server is a lone Master.
-    /// Members of earlier releases give a Master no proof, so that of their own Master counts too.
-    pub fn node_of_larger_cluster(&self, now: Duration) -> Option<MachineId> {
-        self.foreign_member(now)?;
-        let other_master = self
+    /// A living node of the cluster to which this server should give way, if it is a lone Master.
+    ///
+    /// Of two lone Masters the lower-ranking one gives way. If that stays, it is in use or of an
+    /// earlier release, and the other one gives way.
+    pub fn node_of_prevailing_cluster(&self, now: Duration) -> Option<MachineId> {
+        if self.phase != DiscoveryPhase::Serving {
+            return None;
+        }
+        let lone = self.lone.as_ref()?;
+        if let Some(member) = self.if_recent(lone.proved, now) {
+            return Some(member);
+        }
+
+        // Members of earlier releases give a Master no proof, so that of their own Master counts.
+        let (master, since) = lone.other_master?;
+        let prevails = self.foreign_member(now).is_some()
+            || master.sort_key() > self.rank().sort_key()
+            || now >= since + self.timing.wait_for_rival;
+        prevails.then_some(master.id)
+    }
+
+    pub(super) fn follow_other_master(&mut self, now: Duration) {
+        let Some(lone) = &mut self.lone else { return };
+        let best = self
             .peers
             .alive(now, &self.timing)
-            .find(|peer| peer.rank.phase == DiscoveryPhase::Serving);
-        let proved_member = self.if_recent(self.lone.as_ref()?.proved, now);
-        proved_member.or(other_master.map(|peer| peer.rank.id))
+            .map(|peer| peer.rank)
+            .filter(|rank| rank.phase == DiscoveryPhase::Serving)
+            .max_by_key(Rank::sort_key);
+        if best != lone.other_master.map(|(rank, _)| rank) {
+            lone.other_master = best.map(|rank| (rank, now));
+        }
     }
 
     /// The member that this lone Master has just heard, and challenges.

@@ -16,6 +16,7 @@
 //! founder until its time to answer is over.
 
 mod identity;
+mod lan_sign;
 mod lone;
 mod pinned;
 mod send;
@@ -25,6 +26,7 @@ use std::time::Duration;
 
 use cias_site::HardwareId;
 
+use self::lan_sign::LanSign;
 use self::lone::LoneFounder;
 use self::pinned::ListeningMode;
 use super::frame::{
@@ -76,6 +78,7 @@ pub struct FounderElection {
     /// Restarts whenever the link comes up or goes down.
     listening_since: Duration,
     listening: ListeningMode,
+    lan_sign: LanSign,
     /// `None` once another server has joined this one's cluster.
     lone: Option<LoneFounder>,
     /// Since when no better server has been there.
@@ -126,6 +129,7 @@ impl FounderElection {
             has_carrier: false,
             listening_since: now,
             listening: ListeningMode::PortUnknown,
+            lan_sign: LanSign::NotRequired,
             lone: None,
             unopposed_since: None,
             is_outranked: false,
@@ -208,6 +212,7 @@ impl FounderElection {
             self.has_carrier = has_carrier;
             self.listening_since = now;
             self.forget_forwarding();
+            self.forget_lan_sign();
             self.unopposed_since = None;
         }
     }
@@ -261,7 +266,7 @@ impl FounderElection {
         self.master_address = Some(master);
     }
 
-    /// Restores, after a restart, that this server has stopped.
+    /// Reports that this server has stopped, now or before a restart.
     pub fn set_stopped(&mut self) {
         self.phase = DiscoveryPhase::Stopped;
     }
@@ -287,6 +292,7 @@ impl FounderElection {
             return events;
         }
 
+        self.record_lan_sign(now);
         match &frame.body {
             FrameBody::Hello(hello) => self.receive_hello(frame, hello, now, &mut events),
             FrameBody::Request(request) => self.receive_request(frame, request, now, &mut events),
@@ -424,7 +430,9 @@ impl FounderElection {
 
     /// Has the link been up long enough, even for a switch port that passes nothing at first?
     fn has_listened(&self, now: Duration) -> bool {
-        self.has_carrier && now.saturating_sub(self.listening_since) >= self.listening_time()
+        self.has_carrier
+            && now.saturating_sub(self.listening_since) >= self.listening_time()
+            && self.has_heard_lan(now)
     }
 
     fn best_peer(&self, now: Duration) -> Option<&DiscoveredPeer> {
@@ -439,6 +447,7 @@ impl FounderElection {
     fn update_phase(&mut self, now: Duration, events: &mut Vec<DiscoveryEvent>) {
         self.peers.expire(now, &self.timing);
         self.report_rivals(now, events);
+        self.follow_other_master(now);
 
         // Both are taken before this server yields, which lowers its rank.
         let best = self.best_peer(now).map(|peer| peer.rank);

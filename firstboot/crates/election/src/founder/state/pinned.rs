@@ -19,6 +19,10 @@ pub(super) enum ListeningMode {
 impl FounderElection {
     /// Would [`Self::set_forwarding`] shorten this server's listening?
     pub fn awaits_forwarding(&self) -> bool {
+        self.may_listen_briefly() || self.awaits_lan_sign()
+    }
+
+    fn may_listen_briefly(&self) -> bool {
         self.listening == ListeningMode::PortUnknown
             && self.has_carrier
             && self.rank().is_pinned()
@@ -28,7 +32,8 @@ impl FounderElection {
 
     /// Reports that a host on the LAN has answered, so the switch port forwards.
     pub fn set_forwarding(&mut self, now: Duration) {
-        if self.awaits_forwarding() {
+        self.record_lan_sign(now);
+        if self.may_listen_briefly() {
             self.listening = ListeningMode::Brief;
             self.listening_since = now;
         }

@@ -59,17 +59,11 @@ fn a_pinned_founder_creates_no_cluster_beside_a_member_without_a_master() {
 fn a_lone_master_takes_only_a_living_member_for_a_larger_cluster() {
     let hears_larger = |network: &TestNetwork| {
         network.servers[0]
-            .node_of_larger_cluster(network.now)
+            .node_of_prevailing_cluster(network.now)
             .is_some()
     };
     let mut network = TestNetwork::new();
     add_lone_master(&mut network);
-    add_lone_master(&mut network);
-    network.run(30 * SECOND);
-    assert!(!hears_larger(&network), "the other is no larger");
-
-    network.servers.pop();
-    network.run(60 * SECOND);
     add_member(&mut network);
     network.run(10 * SECOND);
     assert!(hears_larger(&network), "even without its Master");
@@ -80,4 +74,63 @@ fn a_lone_master_takes_only_a_living_member_for_a_larger_cluster() {
         network.servers[0].receive(&frame, network.now);
     }
     assert!(!hears_larger(&network), "old frames prove nothing");
+}
+
+#[test]
+fn of_lone_masters_the_best_gives_way_only_to_one_that_stays() {
+    let giving_way = |network: &TestNetwork| -> Vec<bool> {
+        let servers = network.servers.iter();
+        servers
+            .map(|server| server.node_of_prevailing_cluster(network.now).is_some())
+            .collect()
+    };
+    let mut network = TestNetwork::new();
+    for _ in 0..3 {
+        add_lone_master(&mut network);
+    }
+    network.run(50 * SECOND);
+    assert_eq!(giving_way(&network), [true, true, false]);
+
+    network.servers[1].set_stopped();
+    network.run(50 * SECOND);
+    assert_eq!(giving_way(&network), [true, false, false]);
+    network.run(50 * SECOND);
+    assert_eq!(giving_way(&network), [true, false, true]);
+
+    network.servers[0].set_stopped();
+    network.run(30 * SECOND);
+    assert_eq!(giving_way(&network), [false; 3]);
+}
+
+#[test]
+fn a_server_that_needs_a_sign_of_the_lan_waits_for_the_router_or_another_server() {
+    for (priority, hears_router) in [(50, true), (50, false), (PINNED, true), (PINNED, false)] {
+        let mut network = TestNetwork::new();
+        network.power_on(priority, |_| ());
+        network.servers[0].require_lan_sign();
+        // A sign from before the cable was moved does not count.
+        network.servers[0].set_forwarding(network.now);
+        network.servers[0].set_carrier(false, network.now);
+        network.servers[0].set_carrier(true, network.now);
+        network.run(600 * SECOND);
+        assert_eq!(network.phases(), [DiscoveryPhase::Listening]);
+        assert!(network.servers[0].is_isolated(network.now));
+
+        if hears_router {
+            network.servers[0].set_forwarding(network.now);
+        } else {
+            network.power_on(0, |_| ());
+        }
+        network.run(30 * SECOND);
+        assert_eq!(network.phases()[0], DiscoveryPhase::Founder);
+    }
+}
+
+#[test]
+fn a_founder_that_has_rebooted_needs_no_sign_of_the_lan() {
+    let mut network = TestNetwork::new();
+    network.power_on(50, |me| me.progress = FounderProgress::Settled);
+    network.servers[0].require_lan_sign();
+    network.run(75 * SECOND);
+    assert_eq!(network.phases(), [DiscoveryPhase::Founder]);
 }

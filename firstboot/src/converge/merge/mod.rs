@@ -1,0 +1,59 @@
+//! A lone founder gives up its cluster, and joins another one of its site as a new server. Its files
+//! are set aside, and none is deleted.
+//!
+//! The founder has stopped before, which is on disk. So after a power cut all of this is repeated.
+
+pub(crate) mod examine;
+
+use anyhow::{Result, ensure};
+use cias_host::files;
+use cias_host::runner::Command;
+use cias_host::system::System;
+use cias_site::installed;
+
+use self::examine::{LoneVerdict, disks_of_own_file_system, examine};
+use super::rejoin;
+use crate::cluster::database;
+use crate::cluster::enrol::kept_key;
+use crate::services::moosefs::shutdown;
+use crate::services::recovery::{chunks, settings, store};
+use crate::state::pause;
+
+/// Reboots a founder that has stopped as a new server, if it is unused. The caller has taken its
+/// addresses away, so no client can change that any more.
+pub(crate) fn start_over_if_unused(system: &System) -> Result<LoneVerdict> {
+    let root = &system.root;
+    if !root.try_exists(pause::REJOIN_MARKER)? {
+        let verdict = examine(root);
+        if verdict != LoneVerdict::Unused {
+            return Ok(verdict);
+        }
+        ensure!(
+            kept_key::find_join_key(root, &installed::load(root)?)?.is_some(),
+            "it has no join key: copy site.secrets.join_key from your site file into its {}",
+            installed::SITE_FILE
+        );
+
+        let _journal_lock = database::lock_journal(system)?;
+        files::write(&root.path(pause::MERGING_MARKER), "", 0o644)?;
+        set_storage_aside(system)?;
+        rejoin::mark_for_merge(root)?;
+    }
+
+    log::info!("agent: has given up its cluster, and reboots to join the other one");
+    system.runner.run(&Command::new("reboot"))?;
+    Ok(LoneVerdict::Unused)
+}
+
+/// The other cluster has its own chunks under the same numbers.
+fn set_storage_aside(system: &System) -> Result<()> {
+    let root = &system.root;
+    shutdown::stop_storage(system)?;
+    for point in disks_of_own_file_system(root)? {
+        chunks::set_aside(root, &point)?;
+        if let Some(cluster) = settings::own_cluster_id(root)? {
+            store::set_aside(root, &point, &cluster)?;
+        }
+    }
+    Ok(())
+}
