@@ -19,6 +19,9 @@ use crate::values::Validated;
 /// The limit for the files of all hooks. In base64 they fill two thirds of a site file's space.
 const MAX_EMBEDDED_BYTES: usize = 128 << 10;
 
+/// Those of UTF-8, and of UTF-16 in both orders.
+const BYTE_ORDER_MARKS: [&[u8]; 3] = [b"\xef\xbb\xbf", b"\xff\xfe", b"\xfe\xff"];
+
 /// The content of a hook's files, by path.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct EmbeddedFiles(BTreeMap<String, Vec<u8>>);
@@ -95,6 +98,13 @@ pub(crate) fn read_files(site_path: &Path, hooks: &mut [Hook], findings: &Findin
                 );
             } else if is_script && let Err((problem, fix)) = check_script(&bytes) {
                 report(problem, fix);
+            } else if is_script && let Some(line) = first_windows_line(&bytes) {
+                // Only a warning, because a script may carry data with such line ends.
+                let sentence = format!(
+                    "line {line} of {path:?} has a Windows line end, which a shell takes for a \
+                     part of the command: run dos2unix on the file"
+                );
+                findings.warn(&key, &sentence);
             }
             files.insert(path.clone(), bytes);
         }
@@ -114,14 +124,24 @@ fn read_file(path: &Path, embedded: Option<&[u8]>) -> Result<Vec<u8>, String> {
 
 /// Checks that the kernel could start the script. The error is the problem and its fix.
 fn check_script(bytes: &[u8]) -> Result<(), (&'static str, &'static str)> {
-    let first_line = bytes.split(|byte| *byte == b'\n').next().unwrap_or(bytes);
-    if !first_line.starts_with(b"#!") {
+    if BYTE_ORDER_MARKS.iter().any(|mark| bytes.starts_with(mark)) {
+        Err((
+            "begins with an invisible byte order mark",
+            "save it as UTF-8 without one, or run dos2unix on it",
+        ))
+    } else if !bytes.starts_with(b"#!") {
         Err(("names no interpreter", "add a first line such as #!/bin/sh"))
-    } else if first_line.ends_with(b"\r") {
+    } else if first_windows_line(bytes) == Some(1) {
         Err(("has Windows line ends", "run dos2unix on it"))
     } else {
         Ok(())
     }
+}
+
+/// The number of the first line that ends with a carriage return.
+fn first_windows_line(bytes: &[u8]) -> Option<usize> {
+    let mut lines = bytes.split(|byte| *byte == b'\n');
+    Some(lines.position(|line| line.ends_with(b"\r"))? + 1)
 }
 
 /// The site file `text`, with the files of its `hooks` in it.
