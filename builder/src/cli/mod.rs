@@ -67,8 +67,8 @@ pub fn run(cli: Cli) -> Result<()> {
 pub enum Command {
     /// Write a site file with fresh secrets
     ///
-    /// At a terminal it asks for password, mail address, domain, network, names, system disk,
-    /// shared storage, repository, time zone, keyboard, licence, gateway VM and what the cluster
+    /// At a terminal it asks for password, SSH key, mail address, domain, network, names,
+    /// system disk, shared storage, repository, time zone, keyboard, licence, gateway VM and what the cluster
     /// may do unasked, unless password, mail address and licence are all given.
     /// Each question has an option. A value that is neither given nor asked for gets its default.
     /// Password, mail address and licence have none: without them the file is written, and the
@@ -79,11 +79,12 @@ Exit codes: 0 written, and ready to build; 3 an option's value is wrong, or the
 written file cannot be built yet; 5 a file exists and --force was not given.
 
 Examples:
-  cias-builder init
+  cias-builder init --iso proxmox-ve.iso
   cias-builder init --out rack-a.toml --secrets rack-a.secrets
   cias-builder init --out rack-c.toml --system-disk /dev/sda --timezone UTC
   cias-builder init --out rack-d.toml --auto-remove never --auto-power-off 5
-  cias-builder init --out home.toml --gateway 192.168.1.1/24 --names pve1 \\
+  cias-builder init --out home.toml --proxmox-version 9 \\
+    --gateway 192.168.1.1/24 --names pve1 \\
     --addresses 192.168.1.11..192.168.1.19 --shared-storage system-disk=200
   openssl passwd -6 | cias-builder init --password-hash-file - \\
     --out rack-b.toml --mail admin@example.com --accept-eula")]
@@ -107,9 +108,10 @@ Examples:
     /// Write an ISO that installs unattended
     ///
     /// Checks the site file and the stock ISO, copies the ISO, adds to the copy, reads the result
-    /// back and compares. MooseFS and keepalived are added by default. For Proxmox VE 9 the first
-    /// build fetches Debian's; for 3.2, after `cargo install`, it compiles them, which takes
-    /// minutes. The stock ISO is never written to; after an error nothing is left behind. The
+    /// back and compares. MooseFS and keepalived are added by default. After `cargo install`, the
+    /// first build compiles MooseFS, which takes minutes. keepalived is compiled for Proxmox VE 3.2,
+    /// and fetched from Debian for 9.
+    /// The stock ISO is never written to; after an error nothing is left behind. The
     /// result carries the site's secrets: its mode is 0600. The same inputs give the same bytes.
     /// Needs xorriso, and for 3.2 GRUB for BIOS boot.
     #[command(after_long_help = "\

@@ -10,7 +10,7 @@ use cias_host::interrupt::Interrupt;
 use cias_host::modes;
 use cias_host::outcome::ErrorClass;
 use cias_site::region::{self, COPY_SIZE};
-use cias_site::schema::{SITE_KEYS, SiteKey};
+use cias_site::schema::{SiteKey, widened};
 use clap::Args;
 use rustix::fs::{Advice, FlockOperation, OFlags, fadvise, flock};
 use rustix::io::Errno;
@@ -192,21 +192,33 @@ fn can_read_site(builder: &str, site_toml: &str) -> bool {
         return false;
     };
 
-    let is_newer = |key: &SiteKey| key.first_release.and_then(version_numbers) > release;
-    !SITE_KEYS
-        .iter()
-        .any(|key| is_newer(key) && has_key(site.as_item(), key.path))
+    !needs_newer_release(site.as_item(), "", &|first| {
+        first.and_then(version_numbers) > release
+    })
 }
 
-/// Whether `item` has the dotted `path`. In an array, any table counts.
-fn has_key(item: &toml_edit::Item, path: &str) -> bool {
-    let mut tables = (0..usize::MAX).map_while(|index| item.get(index));
-    if tables.any(|table| has_key(table, path)) {
+/// Whether `item`, which is at the dotted `path`, has a key or a value whose first release
+/// `is_newer`.
+fn needs_newer_release(
+    item: &toml_edit::Item,
+    path: &str,
+    is_newer: &dyn Fn(Option<&str>) -> bool,
+) -> bool {
+    if is_newer(SiteKey::find(path).and_then(|key| key.first_release)) {
         return true;
     }
-    match path.split_once('.') {
-        Some((name, rest)) => item.get(name).is_some_and(|inner| has_key(inner, rest)),
-        None => item.get(path).is_some(),
+    if let Some(table) = item.as_table_like() {
+        return table.iter().any(|(name, inner)| {
+            let path = format!("{path}.{name}");
+            needs_newer_release(inner, path.trim_start_matches('.'), is_newer)
+        });
+    }
+
+    match item.as_value() {
+        Some(value) if !value.is_array() => is_newer(widened::first_release_of_value(path, value)),
+        _ => (0..usize::MAX)
+            .map_while(|index| item.get(index))
+            .any(|inner| needs_newer_release(inner, path, is_newer)),
     }
 }
 
@@ -406,6 +418,26 @@ mod tests {
             ("another tool", "", false),
         ] {
             assert_eq!(can_read_site(builder, site), wanted, "{builder}: {site}");
+        }
+    }
+
+    #[test]
+    fn an_older_image_gets_no_value_that_its_node_program_would_refuse() {
+        for (line, old, new) in [
+            ("backup.guests = '%'", "0 21 * * *", "21:00"),
+            ("install.disk.path = '%'", "/dev/sda", "/dev/sd?"),
+            ("network.ntp = ['a.example', '%']", "192.0.2.1", "router"),
+            ("site.mail = '%'", "a@example.com", "root@pve"),
+            (
+                "site.ssh_keys = ['% A']",
+                "ssh-ed25519",
+                "ecdsa-sha2-nistp521",
+            ),
+            ("[[networks]]\nmtu = %", "9000", "9216"),
+            ("[[nodes.machine]]\nname = '%'", "oak", "Oak"),
+        ] {
+            let reads = |value| can_read_site("cias-builder 0.3.0", &line.replace('%', value));
+            assert!(reads(old) && !reads(new), "{line}");
         }
     }
 }

@@ -110,7 +110,7 @@ fn each_public_site_passes_check_and_match() {
 
         let server = server_facts(disks, nic_count).to_string();
         common::put(bench.path(), "facts.json", 0o644, server.as_bytes());
-        let output = bench.run(&["match", "--iso", "in.iso", "site.toml", "facts.json"]);
+        let output = bench.run(&["match", "site.toml", "facts.json"]);
         assert!(output.status.success(), "{name}: {output:?}");
 
         let report = String::from_utf8(output.stdout).unwrap();

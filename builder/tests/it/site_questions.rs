@@ -33,6 +33,7 @@ impl Terminal {
             .args(["-q", "-e", "-c", &line, "typescript"])
             .current_dir(dir);
         command
+            .env("HOME", dir)
             .env("SHELL", "/bin/sh")
             .env("NO_COLOR", "1")
             .env("TERM", "xterm")

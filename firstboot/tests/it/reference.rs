@@ -42,7 +42,7 @@ for plain ones, such as curly quotes and no-break spaces, and says what to type 
 
 **Network.** For a LAN other than 10.0.0.0/8, set `network.lan` first. `check` then names every key that must change with it, and suggests matching values.
 
-**Spelling.** MAC addresses may have colons, dashes, dots or nothing between their digits. Domain and country may have capital letters. The time zone is
+**Spelling.** MAC addresses may have colons, dashes, dots or nothing between their digits. Capital letters in the domain, the country and the servers' names become lower case. The time zone is
 `UTC`, `Etc/UTC` or any zone in the ISO's `zone.tab`, whatever the country.
 
 **Changes.** The last column says what [`cias site apply`](../how-to/change-settings.md) does with a changed key on a running cluster.
@@ -51,9 +51,11 @@ Once the gateway appliance is set up, change its addresses in [`router.toml`](ga
 **Releases.** A node with version 0.1.0 refuses the keys marked \"since 0.2.0\". Set them only after every node is upgraded; until then `cias site apply` stops
 before it changes anything.
 
-**Warnings.** `check` warns of settings that are allowed but probably unintended: a bond mode that is not known to carry cluster traffic,
+**Warnings.** `check` warns of settings that are allowed but probably unintended: a bond mode other than active-backup,
 `enrol.mode = \"list\"` without a server that could join, an `install.disk` that cannot choose between two disks, more than 128 entries in `nodes.machine`,
-and a mail or time server whose name a Zentyal gateway would not resolve.
+a mail address without a full domain, a token that can be guessed, and a mail or time server whose name a Zentyal gateway would not resolve.
+On Proxmox VE 9 it also warns if `network.lan`, `watch.minutes`, `power.ups_only`, `backup.guests` or `proxmox.repository` is missing,
+because their defaults seldom suit that release. Any value ends the warning.
 ";
 
 const FOOT: &str = "

@@ -8,11 +8,11 @@ use std::path::PathBuf;
 
 use anyhow::Result;
 use cias_host::outcome::ErrorClass;
-use cias_site::LoadedSite;
+use cias_site::{Finding, LoadedSite};
 use clap::Args;
 pub(super) use plan::SitePlan;
 use serde_json::json;
-pub(super) use warnings::NO_GATEWAY_PASSWORD;
+pub(super) use warnings::{NO_GATEWAY_PASSWORD, about_defaults};
 
 use crate::io::output;
 use crate::payload::local_debs;
@@ -38,7 +38,8 @@ pub struct CheckArgs {
     pub no_secrets: bool,
     /// Check the site for this ISO: its release, countries, keyboards and time zones
     ///
-    /// Without it the site is checked for Proxmox VE 3.2, whose tables this program has.
+    /// Without it the site is checked for the release in its proxmox.version, or else for
+    /// Proxmox VE 3.2.
     #[arg(long, value_name = "IN")]
     pub iso: Option<PathBuf>,
     /// Suppose that `build` adds the packages of this directory; may be given several times
@@ -56,15 +57,12 @@ pub struct CheckArgs {
 
 /// Prints the plan of the site. Any finding is an error.
 pub(crate) fn run(args: &CheckArgs) -> Result<()> {
-    let (target, selection) = if let Some(iso) = &args.iso {
-        let (image, selection) = probes::open_usable_iso(iso, &args.packages, &args.without)?;
-        (SiteTarget::of(&image, iso)?, selection)
-    } else {
-        let given = local_debs::collect_local_debs(Vec::new(), &args.packages)?;
-        (
-            SiteTarget::without_iso(),
-            PackageSelection::for_any_image(&given, &args.without)?,
-        )
+    let from_iso = match &args.iso {
+        Some(iso) => {
+            let (image, selection) = probes::open_usable_iso(iso, &args.packages, &args.without)?;
+            Some((SiteTarget::of(&image, iso)?, selection))
+        }
+        None => None,
     };
 
     let validated = if args.no_secrets {
@@ -72,35 +70,51 @@ pub(crate) fn run(args: &CheckArgs) -> Result<()> {
     } else {
         args.secrets.validate_site(&args.site)?
     };
-    let validated = validated.and_then(|loaded| {
-        let findings = target.find_misfits(&loaded);
-        if findings.is_empty() {
-            Ok(loaded)
-        } else {
-            Err(findings)
-        }
-    });
+    let loaded = match validated {
+        Ok(loaded) => loaded,
+        Err(findings) => return fail_with_findings(&findings, args),
+    };
 
-    match validated {
-        Ok(loaded) => {
-            let selection = selection.for_site(&loaded.site)?;
-            selection.require_fits_site(&loaded.site)?;
-            print_plan(&loaded, target.family, &selection, args)
-        }
-        Err(findings) if args.json => {
-            output::print_json(&json!({"findings": findings}))?;
-            let shown = cias_site::escape_invisible(&args.site.display().to_string());
-            let number = findings.len();
-            Err(ErrorClass::BadInput.error(format!(
-                "{shown}: {number} finding(s), fix them and run this again"
-            )))
-        }
-        Err(findings) => Err(findings_error(
+    let (target, selection) = match from_iso {
+        Some(both) => both,
+        None => target_without_iso(&loaded, args)?,
+    };
+    let findings = target.find_misfits(&loaded);
+    if !findings.is_empty() {
+        return fail_with_findings(&findings, args);
+    }
+
+    let selection = selection.for_site(&loaded.site)?;
+    selection.require_fits_site(&loaded.site)?;
+    print_plan(&loaded, target.family, &selection, args)
+}
+
+fn target_without_iso(
+    loaded: &LoadedSite,
+    args: &CheckArgs,
+) -> Result<(SiteTarget, PackageSelection)> {
+    let given = local_debs::collect_local_debs(Vec::new(), &args.packages)?;
+    let target = SiteTarget::of_site(&loaded.site);
+    let rules = target.family.package_rules();
+    let selection = PackageSelection::for_any_image(rules, &given, &args.without)?;
+    Ok((target, selection))
+}
+
+fn fail_with_findings(findings: &[Finding], args: &CheckArgs) -> Result<()> {
+    if !args.json {
+        return Err(findings_error(
             &args.site,
             &options_to_repeat(args),
-            &findings,
-        )),
+            findings,
+        ));
     }
+
+    output::print_json(&json!({"findings": findings}))?;
+    let shown = cias_site::escape_invisible(&args.site.display().to_string());
+    let number = findings.len();
+    Err(ErrorClass::BadInput.error(format!(
+        "{shown}: {number} finding(s), fix them and run this again"
+    )))
 }
 
 /// The options that lead to the same findings, each with a space before it.
@@ -124,6 +138,7 @@ fn print_plan(
     let warnings = [
         loaded.warnings.clone(),
         warnings::about_servers(loaded, family, !args.no_secrets),
+        about_defaults(loaded, family),
     ]
     .concat();
     let elects_master = plan::can_fail_over(&loaded.site, selection);
@@ -136,6 +151,7 @@ fn print_plan(
         return output::print_json(&json!({
             "site": loaded.site,
             "platform": family.platform().name(),
+            "platform_assumed": args.iso.is_none() && loaded.site.proxmox.version.is_none(),
             "plan": plan,
             "automatic_actions": actions,
             "warnings": warnings,

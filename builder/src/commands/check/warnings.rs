@@ -1,4 +1,4 @@
-//! Warnings about a valid site that would not fit real servers. Only `check` gives them, because
+//! Warnings about a valid site that would not fit real servers. No node gives them, because
 //! they are about servers that are still to be installed.
 
 use std::net::Ipv4Addr;
@@ -19,11 +19,7 @@ pub(crate) fn about_servers(
     let machines = &loaded.site.nodes.machine;
     let mut warnings = Vec::new();
     let mut warn = |path: &str, key: &str, sentence: &str| {
-        let (line, column) = loaded.locations.of(path);
-        warnings.push(format!(
-            "{}:{line}:{column}: {key}: {sentence}",
-            cias_site::escape_invisible(&loaded.file)
-        ));
+        warnings.push(located(loaded, path, key, sentence));
     };
 
     let no_rule = "there is no rule for the system disk, so the installation stops on any server \
@@ -65,6 +61,20 @@ pub(crate) fn about_servers(
         warn("gateway.url", "gateway.url", sentence);
     }
     warnings
+}
+
+/// The warnings about keys whose defaults do not suit the platform.
+pub(crate) fn about_defaults(loaded: &LoadedSite, family: &dyn Family) -> Vec<String> {
+    let risks = family.risky_defaults(loaded).into_iter();
+    risks
+        .map(|(key, sentence)| located(loaded, key, key, &sentence))
+        .collect()
+}
+
+fn located(loaded: &LoadedSite, path: &str, key: &str, sentence: &str) -> String {
+    let file = cias_site::escape_invisible(&loaded.file);
+    let (line, column) = loaded.locations.of(path);
+    format!("{file}:{line}:{column}: {key}: {sentence}")
 }
 
 /// Could the founder download the gateway VM's archive only through that very VM?

@@ -75,6 +75,8 @@ pub(crate) struct SystemDiskForecast {
 pub(crate) struct DataDiskForecast {
     /// Device, size, model and serial number.
     pub(crate) name: String,
+    /// Whether the kernel takes it for a hard disk.
+    pub(crate) rotational: bool,
     /// Whether the disk is formatted, which destroys its data.
     pub(crate) formatted: bool,
     /// The mount point; `None` if the disk is left alone.
@@ -338,6 +340,7 @@ impl DataDiskForecast {
         let formatted = item.verdict == DiskVerdict::Format;
         Some(Self {
             name: item.disk.describe(),
+            rotational: item.disk.rotational,
             formatted,
             mount_point: item.mount_point(),
             reason,

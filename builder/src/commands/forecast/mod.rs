@@ -12,7 +12,6 @@ use anyhow::Result;
 use cias_host::outcome::ErrorClass;
 use cias_host::text::lines;
 use cias_machine::install::site_check;
-use cias_platform::Platform;
 use clap::Args;
 use machine::ServerForecast;
 use serde_json::json;
@@ -21,6 +20,7 @@ use crate::formats::iso9660::IsoImage;
 use crate::io::output;
 use crate::source::family;
 use crate::source::secrets::SecretsArgs;
+use crate::source::site_fit::SiteTarget;
 
 /// Arguments of `match`.
 #[derive(Debug, Args)]
@@ -30,7 +30,7 @@ can't be used; 5 the installer would refuse one, for the reason that is shown.
 
 Examples:
   cias facts --json >facts.json
-  cias-builder match site.toml facts.json
+  cias-builder match --iso proxmox-ve.iso site.toml facts.json
   ssh root@10.0.0.7 cias facts --json | cias-builder match site.toml -
   cias-builder match --json site.toml rack-a/*.json")]
 pub struct MatchArgs {
@@ -49,7 +49,8 @@ pub struct MatchArgs {
     pub secrets: SecretsArgs,
     /// Predict for the release of Proxmox VE on this ISO, stock or built
     ///
-    /// Without it the prediction is for Proxmox VE 3.2, which knows neither NVMe nor UEFI.
+    /// Without it the prediction is for the release in the site's proxmox.version, or else for
+    /// Proxmox VE 3.2, which knows neither NVMe nor UEFI.
     #[arg(long, value_name = "IN")]
     pub iso: Option<PathBuf>,
     /// Suppose that a person types cias-reinstall in the boot menu
@@ -75,7 +76,7 @@ pub(crate) fn run(args: &MatchArgs) -> Result<()> {
     let site_file = cias_site::escape_invisible(&args.site.display().to_string());
     let platform = match &args.iso {
         Some(iso) => family::of(&IsoImage::open_partially(iso, &|_| false)?).platform(),
-        None => Platform::Pve3,
+        None => SiteTarget::of_site(&loaded.site).family.platform(),
     };
     site_check::ensure_supported(platform, &site_file, &loaded.site)?;
 
@@ -102,12 +103,19 @@ pub(crate) fn run(args: &MatchArgs) -> Result<()> {
         return Err(ErrorClass::BadInput.error(unusable.join("\n")));
     }
     if args.json {
-        output::print_json(&json!({"machines": machines}))?;
+        output::print_json(&json!({
+            "machines": machines,
+            "platform": platform.name(),
+            "platform_assumed": args.iso.is_none() && loaded.site.proxmox.version.is_none(),
+        }))?;
     } else {
         output::print_text(&lines(&text::format_forecasts(&machines)))?;
     }
 
     warn_of_missing_storage(&machines);
+    if loaded.site.moosefs.enable {
+        warn_of_mixed_disks(&machines);
+    }
 
     let refused: Vec<&str> = machines
         .iter()
@@ -130,6 +138,26 @@ fn warn_of_missing_storage(machines: &[ServerForecast]) {
             "no data disk: the cluster has no shared storage until a node has one, so guests \
              cannot fail over, and backups stay on their node; disks.system_volume_gib takes a \
              part of the system disk for it"
+        );
+    }
+}
+
+/// MooseFS spreads the copies of a chunk over all data disks, whatever their speed.
+fn warn_of_mixed_disks(machines: &[ServerForecast]) {
+    let example = |rotational: bool| {
+        machines.iter().find_map(|machine| {
+            let mut used = machine
+                .data
+                .iter()
+                .filter(|disk| disk.mount_point.is_some());
+            let disk = used.find(|disk| disk.rotational == rotational)?;
+            Some(format!("{}: {}", machine.facts, disk.name))
+        })
+    };
+    if let Some((hard_disk, ssd)) = example(true).zip(example(false)) {
+        log::warn!(
+            "hard disks ({hard_disk}) and SSDs ({ssd}) would form one pool, in which a write waits \
+             for its slowest copy: name the models of one kind in disks.match"
         );
     }
 }

@@ -8,7 +8,7 @@ use anyhow::Result;
 use cias_host::interrupt::Interrupt;
 use cias_host::outcome::ErrorClass;
 use cias_platform::installer;
-use cias_site::{Network, ProxmoxConfig, values};
+use cias_site::{Network, ProxmoxConfig, ProxmoxVersion, values};
 
 use super::admin_networks;
 use super::args::InitArgs;
@@ -17,6 +17,7 @@ use super::disk::{self, SystemDiskRule};
 use super::founder::PinnedFounder;
 use super::gateway::GatewayAnswers;
 use super::import::ImportedKey;
+use super::login_keys;
 use super::names::NameAnswers;
 use super::network::{self, SiteAddresses};
 use super::questions::{InitQuestion, Prompter, ask, parse_option, parse_yes_no};
@@ -69,6 +70,9 @@ pub(crate) struct SiteAnswers {
     pub(crate) domain: String,
     pub(crate) mail: String,
     pub(crate) root_hash: String,
+    /// `None` leaves the keys to the answer file.
+    pub(crate) ssh_keys: Option<Vec<String>>,
+    pub(crate) version: Option<ProxmoxVersion>,
     pub(crate) addresses: SiteAddresses,
     pub(crate) names: NameAnswers,
     pub(crate) system_disk: SystemDiskRule,
@@ -99,6 +103,7 @@ pub(crate) fn collect_answers(
     hashes: PasswordHashes,
     imported: Vec<ImportedKey>,
     target: &SiteTarget,
+    version: Option<ProxmoxVersion>,
     interrupt: &Interrupt,
 ) -> Result<SiteAnswers> {
     validate_options(args, target)?;
@@ -108,32 +113,20 @@ pub(crate) fn collect_answers(
         None => None,
     };
 
-    // If all values without a default are given, nothing is asked: a script may run in a terminal,
-    // too.
-    let is_complete = hashes.root.is_some() && args.mail.is_some() && args.accept_eula;
-    let questions =
-        if !is_complete && std::io::stdin().is_terminal() && std::io::stderr().is_terminal() {
-            Prompter::Interactive(TerminalSession::begin(interrupt)?)
-        } else {
-            Prompter::Unattended
-        };
-
+    let questions = choose_prompter(args, &hashes, interrupt)?;
     let hash = questions
         .password_hash("Root's password for all nodes: ", hashes.root)?
         .unwrap_or_default();
+    let ssh_keys = resolve_ssh_keys(&questions, args, &imported, target)?;
     let mail = if args.mail.is_some() || questions.is_interactive() {
-        questions.answer(&MAIL_QUESTION, args.mail.as_deref(), values::mail)?
+        questions.answer(&MAIL_QUESTION, args.mail.as_deref(), mail_parser(target))?
     } else {
         String::new()
     };
     let domain = questions.answer(&DOMAIN_QUESTION, args.domain.as_deref(), |text| {
         parse_domain(text, target)
     })?;
-    let mut addresses = questions.answer(
-        &GATEWAY_QUESTION,
-        args.gateway.as_deref(),
-        SiteAddresses::for_gateway,
-    )?;
+    let mut addresses = resolve_network(&questions, args)?;
     let cluster_names = args.names.resolve(&questions, &mut addresses)?;
     let system_disk = questions.answer(
         &SYSTEM_DISK_QUESTION,
@@ -175,6 +168,8 @@ pub(crate) fn collect_answers(
         domain,
         mail,
         root_hash: hash,
+        ssh_keys,
+        version,
         addresses,
         names: cluster_names,
         system_disk,
@@ -191,6 +186,60 @@ pub(crate) fn collect_answers(
         imported,
         is_short: args.short || (is_for_a_person && !args.full),
     })
+}
+
+/// If all values without a default are given, nothing is asked: a script may run in a terminal, too.
+fn choose_prompter(
+    args: &InitArgs,
+    hashes: &PasswordHashes,
+    interrupt: &Interrupt,
+) -> Result<Prompter> {
+    let is_complete = hashes.root.is_some() && args.mail.is_some() && args.accept_eula;
+    if !is_complete && std::io::stdin().is_terminal() && std::io::stderr().is_terminal() {
+        Ok(Prompter::Interactive(TerminalSession::begin(interrupt)?))
+    } else {
+        Ok(Prompter::Unattended)
+    }
+}
+
+/// No key is offered if the answer file has some.
+fn resolve_ssh_keys(
+    questions: &Prompter,
+    args: &InitArgs,
+    imported: &[ImportedKey],
+    target: &SiteTarget,
+) -> Result<Option<Vec<String>>> {
+    if args.ssh_key.is_none() && imported.iter().any(|it| it.key == "ssh_keys") {
+        return Ok(None);
+    }
+    login_keys::resolve(questions, args.ssh_key.as_deref(), target)
+}
+
+fn resolve_network(questions: &Prompter, args: &InitArgs) -> Result<SiteAddresses> {
+    let is_chosen = args.gateway.is_some() || questions.is_interactive();
+    if args.from.is_some() && !is_chosen {
+        return Err(ErrorClass::BadInput.error(
+            "the answer file names no network for the nodes, and nothing was written: give \
+             --gateway with your router and its prefix, such as 192.168.1.1/24",
+        ));
+    }
+
+    let mut addresses = questions.answer(
+        &GATEWAY_QUESTION,
+        args.gateway.as_deref(),
+        SiteAddresses::for_gateway,
+    )?;
+    addresses.is_lan_chosen = is_chosen;
+    Ok(addresses)
+}
+
+/// Only the installer that takes an answer file accepts an address such as `root@pve`.
+fn mail_parser(target: &SiteTarget) -> fn(&str) -> Result<String, String> {
+    if installer::of(target.family.platform()).takes_answer_file() {
+        values::mail_or_local
+    } else {
+        values::mail
+    }
 }
 
 /// Only the installer that takes an answer file accepts a domain of one label.
@@ -226,7 +275,8 @@ fn resolve_repository(
 /// Refuses a wrong option before the person has answered any question.
 fn validate_options(args: &InitArgs, target: &SiteTarget) -> Result<()> {
     let names = &target.names;
-    MAIL_QUESTION.validate(args.mail.as_deref(), values::mail)?;
+    MAIL_QUESTION.validate(args.mail.as_deref(), mail_parser(target))?;
+    login_keys::resolve(&Prompter::Unattended, args.ssh_key.as_deref(), target)?;
     DOMAIN_QUESTION.validate(args.domain.as_deref(), |text| parse_domain(text, target))?;
     GATEWAY_QUESTION.validate(args.gateway.as_deref(), SiteAddresses::for_gateway)?;
     SYSTEM_DISK_QUESTION.validate(args.system_disk.as_deref(), SystemDiskRule::parse)?;

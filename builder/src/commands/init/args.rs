@@ -21,10 +21,13 @@ pub struct InitArgs {
     pub secrets: Option<String>,
     /// Make the site for this ISO: its release, time zones and keyboards
     ///
-    /// Without it only what Proxmox VE 3.2 knows is accepted: no NVMe disk, no time zone that
-    /// was named after 2014.
+    /// Without it, --proxmox-version or --from, the questions and defaults are those of Proxmox
+    /// VE 3.2, and the file names no release.
     #[arg(long, value_name = "IN")]
     pub iso: Option<PathBuf>,
+    /// Make the site for this release, if its ISO is not at hand: 9 or 3.2
+    #[arg(long, value_name = "VERSION", conflicts_with = "iso")]
+    pub(crate) proxmox_version: Option<String>,
     /// Import the answer file of Proxmox's automated installer, and list what is left out
     ///
     /// Other options win over the file. Without --iso the site is for Proxmox VE 9.
@@ -38,6 +41,11 @@ pub struct InitArgs {
     /// This keeps it out of the shell's history and the process list.
     #[arg(long, value_name = "FILE", conflicts_with = "password_hash")]
     pub(crate) password_hash_file: Option<PathBuf>,
+    /// A file with public keys that may log in as root, or none
+    ///
+    /// If questions are asked, your own key in ~/.ssh is offered. Otherwise the default is none.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) ssh_key: Option<String>,
     /// The administrator's mail address
     #[arg(long, value_name = "ADDRESS")]
     pub mail: Option<String>,

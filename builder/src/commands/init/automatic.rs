@@ -5,7 +5,7 @@ use cias_site::{MAX_OUTAGE_MINUTES, MAX_POWER_CUT_MINUTES, RestoreTime};
 use clap::Args;
 
 use super::questions::{InitQuestion, Prompter, parse_option, parse_yes_no};
-use super::template::set_in_section;
+use super::template::{set_in_section, uncomment_default};
 use crate::source::family::{Family, NodeFencer};
 
 const NEVER: &str = "never";
@@ -79,6 +79,8 @@ pub(crate) struct AutomaticAnswers {
     /// `None` if the cluster could not restore anything.
     restore: Option<RestoreTime>,
     fencer: NodeFencer,
+    /// Whether the defaults of removal and power-off suit the platform, and so need not be written.
+    has_suitable_defaults: bool,
 }
 
 impl AutomaticArgs {
@@ -134,12 +136,13 @@ impl AutomaticArgs {
             resets,
             restore,
             fencer,
+            has_suitable_defaults: family.suggests_removal_and_power_off(),
         })
     }
 }
 
 impl AutomaticAnswers {
-    /// Sets those keys in the site file `site` that differ from their defaults.
+    /// Puts the answers into the site file `site`.
     pub(crate) fn apply_to(&self, site: &str) -> String {
         let mut site = set_in_section(site, "watch", "minutes", i64::from(self.removal_minutes));
         site = match self.power_off {
@@ -148,6 +151,10 @@ impl AutomaticAnswers {
             }
             PowerOffAnswer::UpsOnly => set_in_section(&site, "power", "ups_only", true),
         };
+        if !self.has_suitable_defaults {
+            site = uncomment_default(&site, "watch", "minutes");
+            site = uncomment_default(&site, "power", "ups_only");
+        }
         if !self.resets {
             site = set_in_section(&site, "guests", "takeover", "leave");
             if self.fencer == NodeFencer::Elector {

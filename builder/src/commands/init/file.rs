@@ -21,6 +21,10 @@ const HASH_COMMENT: &str = "# $6$ or $5$, as `openssl passwd -6` makes it";
 /// disk of a deleted guest would take up space for that long.
 const NEW_SITE_TRASH_SECONDS: u32 = 3600;
 
+/// When a new site backs up its guests. The default, Sunday at 02:00, does not exist when summer
+/// time begins, and Proxmox VE 9 then skips the job.
+const NEW_SITE_BACKUP_SCHEDULE: &str = "0 4 * * 7";
+
 /// The site file and, if `secrets_file` names one, the file with its secrets.
 pub(crate) fn render(
     given: &SiteAnswers,
@@ -74,6 +78,9 @@ pub(crate) fn render(
         for imported in &given.imported {
             site = set_in_section(&site, imported.section, imported.key, &imported.value);
         }
+        if let Some(keys) = &given.ssh_keys {
+            site = set_in_section(&site, "site", "ssh_keys", Value::from_iter(keys));
+        }
         if given.is_short { shorten(&site) } else { site }
     };
 
@@ -115,6 +122,10 @@ fn site_template(given: &SiteAnswers) -> String {
             "trash_time",
             &format!("trash_time = {NEW_SITE_TRASH_SECONDS}"),
         );
+    }
+    site = set_in_section(&site, "backup", "guests", NEW_SITE_BACKUP_SCHEDULE);
+    if let Some(version) = given.version {
+        site = set_in_section(&site, "proxmox", "version", version.number());
     }
     if let Some(repository) = &given.repository {
         site = set_in_section(&site, "proxmox", "repository", repository);
@@ -163,6 +174,8 @@ mod tests {
                 .unwrap(),
             addresses,
             storage: SharedStorage::DataDisks,
+            ssh_keys: None,
+            version: None,
             repository: None,
             imported: Vec::new(),
             is_short: false,
@@ -175,7 +188,10 @@ mod tests {
             gateway: None,
             admin_networks: Vec::new(),
             automatic: AutomaticArgs::default()
-                .resolve(&Prompter::Unattended, family::without_iso())
+                .resolve(
+                    &Prompter::Unattended,
+                    family::of_version(cias_site::ProxmoxVersion::Pve3),
+                )
                 .unwrap(),
         }
     }

@@ -6,7 +6,8 @@ use anyhow::Result;
 use cias_host::interrupt::Interrupt;
 use cias_host::outcome::ErrorClass;
 use cias_host::{files, text};
-use cias_site::Finding;
+use cias_machine::install::site_check;
+use cias_site::{Finding, ProxmoxVersion};
 use serde_json::json;
 
 mod admin_networks;
@@ -19,6 +20,7 @@ mod founder;
 mod gateway;
 mod import;
 mod keys;
+mod login_keys;
 mod names;
 mod network;
 mod questions;
@@ -29,7 +31,7 @@ mod terminal;
 use answers::SiteAnswers;
 pub use args::InitArgs;
 
-use super::check::NO_GATEWAY_PASSWORD;
+use super::check::{NO_GATEWAY_PASSWORD, about_defaults};
 use crate::formats::iso9660::IsoImage;
 use crate::io::{output, quote, workdir};
 use crate::source::secrets::findings_error;
@@ -52,11 +54,7 @@ pub fn run(args: &mut InitArgs) -> Result<()> {
         require_writable(file, args.force)?;
     }
 
-    let target = match &args.iso {
-        Some(iso) => SiteTarget::of(&IsoImage::open(iso)?, iso)?,
-        None if args.from.is_some() => SiteTarget::for_answer_file(),
-        None => SiteTarget::without_iso(),
-    };
+    let (target, version) = choose_target(args)?;
     let (imported, import_notes) = match args.from.clone() {
         Some(path) => import::import(&path, args, &target.names)?,
         None => (Vec::new(), Vec::new()),
@@ -71,12 +69,12 @@ pub fn run(args: &mut InitArgs) -> Result<()> {
     // From here on Ctrl-C is only noted, so that it can't end the program between the writing of
     // the two files.
     let interrupt = Interrupt::install()?;
-    let given = answers::collect_answers(args, hashes, imported, &target, &interrupt)?;
+    let given = answers::collect_answers(args, hashes, imported, &target, version, &interrupt)?;
     interrupt.check()?;
 
     write_files(args, &given, secrets_path.as_deref())?;
 
-    let findings = findings_in(&args.out, &target)?;
+    let findings = check_new_site(&args.out, &target)?;
     if args.json {
         let mut report = json!({
                     "site": args.out.display().to_string(),
@@ -102,16 +100,29 @@ pub fn run(args: &mut InitArgs) -> Result<()> {
     log::info!(
         "next: {} check{} {}",
         quote::own_command(),
-        check_options(args),
+        iso_option(args.iso.as_deref()),
         quote::path(&args.out)
     );
     Ok(())
 }
 
-/// The options with which `check` takes the new site for the same release as `init` did.
-fn check_options(args: &InitArgs) -> String {
-    let placeholder = args.from.as_ref().map(|_| Path::new("PROXMOX-VE-9.iso"));
-    iso_option(args.iso.as_deref().or(placeholder))
+/// What the site is made for, and its `proxmox.version`. An assumed version is not recorded.
+fn choose_target(args: &InitArgs) -> Result<(SiteTarget, Option<ProxmoxVersion>)> {
+    let target = if let Some(iso) = &args.iso {
+        SiteTarget::of(&IsoImage::open(iso)?, iso)?
+    } else if let Some(text) = &args.proxmox_version {
+        SiteTarget::of_version(questions::parse_option(
+            "--proxmox-version",
+            text,
+            ProxmoxVersion::parse,
+        )?)
+    } else if args.from.is_some() {
+        SiteTarget::of_version(ProxmoxVersion::Pve9)
+    } else {
+        return Ok((SiteTarget::assume("--proxmox-version 9"), None));
+    };
+    let version = site_check::version_of(target.family.platform());
+    Ok((target, Some(version)))
 }
 
 fn write_files(args: &InitArgs, given: &SiteAnswers, secrets_path: Option<&Path>) -> Result<()> {
@@ -132,12 +143,23 @@ fn write_files(args: &InitArgs, given: &SiteAnswers, secrets_path: Option<&Path>
     Ok(())
 }
 
-/// What `check` would find in the site file at `path`.
-fn findings_in(path: &Path, target: &SiteTarget) -> Result<Vec<Finding>> {
-    Ok(match cias_site::validate_site(path)? {
-        Ok(loaded) => target.find_misfits(&loaded),
-        Err(findings) => findings,
-    })
+/// Warns of the defaults that nobody chose in the site file at `path`, and returns what `check`
+/// would find in it.
+fn check_new_site(path: &Path, target: &SiteTarget) -> Result<Vec<Finding>> {
+    let loaded = match cias_site::validate_site(path)? {
+        Ok(loaded) => loaded,
+        Err(findings) => return Ok(findings),
+    };
+    for warning in about_defaults(&loaded, target.family) {
+        log::warn!("{warning}");
+    }
+    if !loaded.locations.is_set("site.cluster_name") {
+        log::info!(
+            "the cluster will be called {} for good, unless you set site.cluster_name now",
+            loaded.site.site.cluster_name
+        );
+    }
+    Ok(target.find_misfits(&loaded))
 }
 
 /// The error for a new site file with `findings`. It names the options that a script left out.
@@ -162,7 +184,7 @@ fn unfinished_site_error(
     } else {
         format!("without the values of {}", missing.join(", "))
     };
-    let options = check_options(args);
+    let options = iso_option(args.iso.as_deref());
     findings_error(&args.out, &options, findings).context(format!(
         "the site was written, but cannot be built {without}"
     ))

@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 use cias_site::values::{self, InterfaceAddress};
 use cias_site::{AddressRange, NasConfig, Network};
 
-use super::template::{remove_lines, replace_line, set_unless_default};
+use super::template::{remove_lines, replace_line, set_unless_default, uncomment_default};
 
 /// The gateway of the original plan, whose addresses are the defaults of a site file
 /// (docs/dev/facts.md 12).
@@ -34,6 +34,8 @@ pub(crate) struct SiteAddresses {
     servers: Option<ServerAddresses>,
     /// The nodes' range and the VIP, which replace `servers`.
     chosen: Option<(AddressRange, Ipv4Addr)>,
+    /// Whether the user has named or confirmed the LAN. The file then sets even the default one.
+    pub(crate) is_lan_chosen: bool,
 }
 
 #[derive(Debug)]
@@ -62,6 +64,7 @@ impl SiteAddresses {
                 gateway,
                 servers: None,
                 chosen: None,
+                is_lan_chosen: false,
             });
         }
 
@@ -71,6 +74,7 @@ impl SiteAddresses {
             gateway,
             servers: Some(servers),
             chosen: None,
+            is_lan_chosen: false,
         })
     }
 
@@ -189,6 +193,9 @@ impl SiteAddresses {
 
         for (key, line) in lines {
             site = set_unless_default(&site, key, &line);
+        }
+        if self.is_lan_chosen {
+            site = uncomment_default(&site, "network", "lan");
         }
         site
     }

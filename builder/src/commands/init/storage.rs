@@ -47,7 +47,7 @@ impl SharedStorage {
             },
             Some(("nfs", source)) => match source.split_once(':') {
                 Some((server, export)) if export.starts_with('/') => Ok(Self::Nfs {
-                    server: values::host(server)?,
+                    server: values::host_or_label(server)?,
                     export: values::single_line(export)?,
                 }),
                 _ => Err("an export such as nfs=192.168.1.5:/volume1/pve".to_owned()),

@@ -58,12 +58,16 @@ impl PackageSelection {
         Self::new(names, without, debian_suite)
     }
 
-    /// The selection when no ISO is at hand. Assumes that it has Python and iptables, as Debian 7
-    /// does.
-    pub(crate) fn for_any_image(given: &[LocalDeb], without: &[OmittedProgram]) -> Result<Self> {
+    /// The selection when no ISO is at hand. Assumes that it has Python and iptables, as both
+    /// platforms do.
+    pub(crate) fn for_any_image(
+        rules: &PackageRules,
+        given: &[LocalDeb],
+        without: &[OmittedProgram],
+    ) -> Result<Self> {
         let mut names = package_names(given)?;
-        names.extend(["python", "iptables"].map(str::to_owned));
-        Self::new(names, without, None)
+        names.extend(["python", "python3", "iptables"].map(str::to_owned));
+        Self::new(names, without, rules.debian_suite)
     }
 
     /// `present` names the packages that are installed anyway.

@@ -13,7 +13,7 @@ use cias_host::outcome::ErrorClass;
 use cias_host::runner::Runner;
 use cias_platform::Platform;
 use cias_site::tables::KnownNames;
-use cias_site::{Finding, LoadedSite, Site};
+use cias_site::{Finding, LoadedSite, ProxmoxVersion, Site};
 use serde::Serialize;
 pub(crate) use version::OtherVersionIso;
 
@@ -22,6 +22,7 @@ use crate::image::manifest::ToolVersions;
 use crate::image::plan::{BootFiles, BuildPlan};
 use crate::image::site_files::BootScreen;
 use crate::payload::local_debs::LocalDeb;
+use crate::payload::rules::PackageRules;
 use crate::remaster::changes::IsoAdditions;
 use crate::remaster::xorriso::{BootRecords, VolumeDates};
 use crate::source::probes::ProbeResults;
@@ -40,6 +41,11 @@ pub(crate) trait Family: Sync {
     /// The countries, keyboards and time zones that the installer on `image` knows.
     fn known_names(&self, image: &IsoImage) -> Result<KnownNames>;
 
+    /// [`Self::known_names`] if no ISO is at hand.
+    fn builtin_names(&self) -> KnownNames;
+
+    fn package_rules(&self) -> &'static PackageRules;
+
     /// The files on the ISO that [`Self::known_names`] reads.
     fn name_table_paths(&self) -> &'static [&'static str];
 
@@ -48,6 +54,10 @@ pub(crate) trait Family: Sync {
 
     /// Keys that work, but badly: each with a sentence that says why.
     fn risky_keys(&self, site: &Site) -> Vec<(&'static str, String)>;
+
+    /// Keys that the file leaves out although their defaults do not suit this platform, in the form
+    /// of [`Self::risky_keys`].
+    fn risky_defaults(&self, site_file: &LoadedSite) -> Vec<(&'static str, String)>;
 
     /// The file system of the system disk.
     fn system_filesystem<'a>(&self, site: &'a Site) -> &'a str;
@@ -114,14 +124,12 @@ pub(crate) struct BootCheckJob<'a> {
     pub(crate) scratch: &'a Path,
 }
 
-/// The family that a command assumes if it is given no ISO.
-pub(crate) fn without_iso() -> &'static dyn Family {
-    &pve3::Pve3Family
-}
-
-/// The family whose installer takes an answer file.
-pub(crate) fn with_answer_file() -> &'static dyn Family {
-    &pve9::Pve9Family
+/// The family for a value of `proxmox.version`.
+pub(crate) fn of_version(version: ProxmoxVersion) -> &'static dyn Family {
+    match version {
+        ProxmoxVersion::Pve3 => &pve3::Pve3Family,
+        ProxmoxVersion::Pve9 => &pve9::Pve9Family,
+    }
 }
 
 /// The family for a stock or a built image. Its root directory is enough to tell. An image that

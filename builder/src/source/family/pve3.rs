@@ -15,6 +15,7 @@ use crate::image::plan::{self, BootFiles, BuildPlan};
 use crate::image::site_files::BootScreen;
 use crate::io::host_tools::{self, Grub};
 use crate::payload::local_debs::LocalDeb;
+use crate::payload::rules::{LIVE_ROOT_RULES, PackageRules};
 use crate::remaster::boot_check::{self, BootCheckParams};
 use crate::remaster::changes::{self, IsoAdditions};
 use crate::remaster::verify;
@@ -42,6 +43,14 @@ impl Family for Pve3Family {
         Ok(tables.known_names())
     }
 
+    fn builtin_names(&self) -> KnownNames {
+        KnownNames::builtin()
+    }
+
+    fn package_rules(&self) -> &'static PackageRules {
+        &LIVE_ROOT_RULES
+    }
+
     fn name_table_paths(&self) -> &'static [&'static str] {
         &[COUNTRY_TABLE_PATH, ZONE_TABLE_PATH]
     }
@@ -51,6 +60,10 @@ impl Family for Pve3Family {
     }
 
     fn risky_keys(&self, _: &Site) -> Vec<(&'static str, String)> {
+        Vec::new()
+    }
+
+    fn risky_defaults(&self, _: &LoadedSite) -> Vec<(&'static str, String)> {
         Vec::new()
     }
 

@@ -14,6 +14,7 @@ use crate::image::plan::{BootFiles, BuildPlan, INSTALLER_SQUASHFS};
 use crate::image::site_files::BootScreen;
 use crate::io::host_tools;
 use crate::payload::local_debs::LocalDeb;
+use crate::payload::rules::{PackageRules, SQUASHFS_RULES};
 use crate::remaster::changes::{self, IsoAdditions};
 use crate::remaster::xorriso::{self, BootRecords, VolumeDates};
 use crate::remaster::{grub_boot, initrd_archive};
@@ -36,6 +37,14 @@ impl Family for Pve9Family {
 
     fn known_names(&self, image: &IsoImage) -> Result<KnownNames> {
         read_known_names(image)
+    }
+
+    fn builtin_names(&self) -> KnownNames {
+        KnownNames::builtin_for_pve9()
+    }
+
+    fn package_rules(&self) -> &'static PackageRules {
+        &SQUASHFS_RULES
     }
 
     fn name_table_paths(&self) -> &'static [&'static str] {
@@ -88,6 +97,53 @@ impl Family for Pve9Family {
                             Master's VIP and MooseFS unless you also set network.witness";
             risks.push(("network.qdevice", sentence.to_owned()));
         }
+        risks
+    }
+
+    /// The defaults were made for Proxmox VE 3.2, and stay because existing files rely on them.
+    fn risky_defaults(&self, site_file: &LoadedSite) -> Vec<(&'static str, String)> {
+        let LoadedSite {
+            site, locations, ..
+        } = site_file;
+        let mut risks = Vec::new();
+        let mut warn_if_missing = |key: &'static str, consequence: &str, fix: &str| {
+            if !locations.is_set(key) {
+                risks.push((key, format!("the key is missing, so {consequence}: {fix}")));
+            }
+        };
+
+        // The gateway VM works in no other LAN.
+        if site.gateway.is_none() {
+            warn_if_missing(
+                "network.lan",
+                "the nodes take addresses in 10.0.0.0/8, which cannot change later",
+                "set it to your network",
+            );
+        }
+        warn_if_missing(
+            "watch.minutes",
+            "a node that is unreachable for 30 minutes is removed",
+            "set it to 0 for never, or to 30 if you want that",
+        );
+        if site.power.minutes > 0 {
+            warn_if_missing(
+                "power.ups_only",
+                "a dead switch or router can power the cluster off",
+                "set it to true, or to false if you accept that",
+            );
+        }
+        if site.moosefs.enable || site.backup.storage.is_some() {
+            warn_if_missing(
+                "backup.guests",
+                "the backup is due on Sundays at 02:00, which the start of summer time skips in many countries",
+                "set it to \"0 4 * * 7\"",
+            );
+        }
+        warn_if_missing(
+            "proxmox.repository",
+            "updates need a subscription",
+            "set it to \"no-subscription\", or to \"enterprise\" if you have one",
+        );
         risks
     }
 

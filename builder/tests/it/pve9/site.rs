@@ -75,6 +75,7 @@ fn init_takes_the_names_and_the_disks_of_the_iso() {
         "{log}"
     );
     stdout_of(run(&bench, "check --iso in.iso site.toml"));
+    stdout_of(run(&bench, "check site.toml"));
 
     let before = bench.names();
     for (output, wanted) in [
@@ -83,10 +84,6 @@ fn init_takes_the_names_and_the_disks_of_the_iso() {
             "did you mean Europe/Kyiv?",
         ),
         (init("--iso in.iso --keyboard fr"), "one of: de, en-us"),
-        (
-            run(&bench, "check site.toml"),
-            "Proxmox VE 3.2 cannot be installed on",
-        ),
     ] {
         assert_refused(&bench, &output, 3, wanted, &before);
     }

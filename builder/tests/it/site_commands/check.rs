@@ -138,7 +138,11 @@ fn output_to_a_full_disk_is_a_failure() {
         let errors = text(&output.stderr);
         assert_eq!(output.status.code(), Some(1), "{args:?}: {errors}");
         assert!(
-            errors.starts_with("error: writing to standard output: No space left"),
+            errors
+                .lines()
+                .last()
+                .unwrap()
+                .starts_with("error: writing to standard output: No space left"),
             "{errors}"
         );
     }
@@ -152,7 +156,7 @@ fn warnings_go_to_standard_error_and_into_the_json() {
     let output = check_changed(dir.path(), change, &[]);
     assert_eq!(output.status.code(), Some(0));
     assert!(
-        text(&output.stderr).starts_with("warning: site.toml:"),
+        text(&output.stderr).contains("\nwarning: site.toml:"),
         "{}",
         text(&output.stderr)
     );

@@ -7,6 +7,8 @@ mod home;
 mod import;
 mod init;
 mod plan;
+mod platform;
+mod values;
 
 use std::path::Path;
 use std::process::{Command, Output};

@@ -135,7 +135,7 @@ fn the_plan_has_the_gateway_vm_and_each_nas() {
     let output = check_changed(dir.path(), |site| site + nas, &[]);
     let plan = text(&output.stdout);
     assert!(
-        plan.contains("\nguests    backed up at 0 2 * * 7\n") && !plan.contains("gateway VM"),
+        plan.contains("\nguests    backed up at 0 4 * * 7\n") && !plan.contains("gateway VM"),
         "{plan}"
     );
 
@@ -149,7 +149,7 @@ fn the_plan_has_the_gateway_vm_and_each_nas() {
     let output = check_changed(dir.path(), gateway, &[]);
     let plan = text(&output.stdout);
     for line in [
-        "guests    backed up at 0 2 * * 7; number 100 is the gateway VM, backed up at 0 2 * * 1",
+        "guests    backed up at 0 4 * * 7; number 100 is the gateway VM, backed up at 0 2 * * 1",
         "NAS       nas-rack-c-1-1 at 10.253.1.1, its export /nas-rack-c-1-1: backup, iso",
     ] {
         assert!(

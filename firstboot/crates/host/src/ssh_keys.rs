@@ -7,10 +7,11 @@ use base64::engine::general_purpose::STANDARD;
 
 use super::files;
 
-pub const KEY_TYPES: [&str; 7] = [
+pub const KEY_TYPES: [&str; 8] = [
     "ecdsa-sha2-nistp256",
     "ecdsa-sha2-nistp384",
     "ecdsa-sha2-nistp521",
+    "sk-ecdsa-sha2-nistp256@openssh.com",
     "sk-ssh-ed25519@openssh.com",
     "ssh-dss",
     "ssh-ed25519",

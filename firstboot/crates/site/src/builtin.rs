@@ -1,4 +1,4 @@
-//! The countries, keyboards and time zones of Proxmox VE 3.2, for checking a site without an image.
+//! The countries, keyboards and time zones of both platforms, for checking a site without an image.
 //! If an image is given, its own tables are used instead.
 
 use super::tables::KnownNames;
@@ -18,8 +18,7 @@ const COUNTRY_CODES: &str = "\
 const KEYBOARD_IDS: &str = "\
     de de-ch dk en-gb en-us es fi fr fr-be fr-ca fr-ch hu is it jp lt mk nl no pl pt pt-br se si tr";
 
-/// The zones in `zone.tab` of the tz database 2014a, in the public domain. A later name, such as
-/// Europe/Kyiv, is on no image.
+/// The zones in `zone.tab` of the tz database 2014a, in the public domain.
 const TIME_ZONES: &str = "\
     Africa/Abidjan Africa/Accra Africa/Addis_Ababa Africa/Algiers Africa/Asmara Africa/Bamako Africa/Bangui \
     Africa/Banjul Africa/Bissau Africa/Blantyre Africa/Brazzaville Africa/Bujumbura Africa/Cairo \
@@ -91,7 +90,34 @@ const TIME_ZONES: &str = "\
     Pacific/Pago_Pago Pacific/Palau Pacific/Pitcairn Pacific/Pohnpei Pacific/Port_Moresby Pacific/Rarotonga \
     Pacific/Saipan Pacific/Tahiti Pacific/Tarawa Pacific/Tongatapu Pacific/Wake Pacific/Wallis";
 
+/// The zones that `zone.tab` has gained by 2025b, which Debian 13 was released with.
+const ADDED_TIME_ZONES: &str = "\
+    America/Ciudad_Juarez America/Coyhaique America/Fort_Nelson America/Nuuk America/Punta_Arenas \
+    Antarctica/Troll Asia/Atyrau Asia/Barnaul Asia/Chita Asia/Famagusta Asia/Qostanay Asia/Srednekolymsk \
+    Asia/Tomsk Asia/Yangon Europe/Astrakhan Europe/Kirov Europe/Kyiv Europe/Saratov Europe/Ulyanovsk \
+    Pacific/Bougainville Pacific/Kanton";
+
+/// The zones that it has lost by then.
+const REMOVED_TIME_ZONES: &str = "\
+    America/Godthab America/Nipigon America/Pangnirtung America/Rainy_River America/Santa_Isabel \
+    America/Thunder_Bay America/Yellowknife Asia/Choibalsan Asia/Chongqing Asia/Harbin Asia/Kashgar \
+    Asia/Rangoon Australia/Currie Europe/Kiev Europe/Uzhgorod Europe/Zaporozhye Pacific/Enderbury \
+    Pacific/Johnston";
+
 impl KnownNames {
+    /// The names that the installer of Proxmox VE 9 knows.
+    pub fn builtin_for_pve9() -> Self {
+        let mut names = Self::builtin();
+        names.source = "Proxmox VE 9";
+        names
+            .zones
+            .extend(ADDED_TIME_ZONES.split_whitespace().map(str::to_owned));
+        for zone in REMOVED_TIME_ZONES.split_whitespace() {
+            names.zones.remove(zone);
+        }
+        names
+    }
+
     /// The names that the installer of Proxmox VE 3.2 knows.
     pub fn builtin() -> Self {
         let [countries, keyboards, zones] = [COUNTRY_CODES, KEYBOARD_IDS, TIME_ZONES]

@@ -102,6 +102,11 @@ pub type LineColumn = (usize, usize);
 pub struct KeyLocations(BTreeMap<String, LineColumn>);
 
 impl KeyLocations {
+    /// Whether the file sets `path`.
+    pub fn is_set(&self, path: &str) -> bool {
+        self.0.contains_key(path)
+    }
+
     /// The location of `path`, or of the nearest enclosing table if the file does not set it.
     pub fn of(&self, path: &str) -> LineColumn {
         let mut path = path;
@@ -272,7 +277,7 @@ impl Findings {
 
     /// Whether the file sets `path`.
     pub(super) fn is_set(&self, path: &str) -> bool {
-        self.locations.borrow().0.contains_key(path)
+        self.locations.borrow().is_set(path)
     }
 
     pub fn line_of(&self, path: &str) -> usize {

@@ -12,41 +12,75 @@ use super::values::{Validated, accept_if};
 /// The object identifier of the curve P-256 (1.2.840.10045.3.1.7) in DER.
 const P256_OID: &[u8] = &[0x06, 0x08, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x03, 0x01, 0x07];
 
-const ACCEPTED_KEY_TYPES: [&str; 2] = ["ecdsa-sha2-nistp256", "ssh-rsa"];
-
 /// 3072 bits.
 const MIN_RSA_MODULUS_BYTES: usize = 384;
 
-const WANTED_KEY: &str = "an `ecdsa-sha2-nistp256` or `ssh-rsa` (3072 bits or more) public key \
-                          (no ed25519, so that the secrets suit both platforms)";
-const WANTED_LOGIN_KEY: &str = "an `ssh-ed25519` (Proxmox VE 9 only), `ecdsa-sha2-nistp256` or `ssh-rsa` (3072 bits or more) public key";
-const WANTED_WHOLE_KEY: &str = "a complete key: copy the whole line from its .pub file";
-
-/// The types of ed25519 keys, each with its number of fields. The second lives on a security key.
-const ED25519_KEY_TYPES: [(&str, usize); 2] =
-    [("ssh-ed25519", 2), ("sk-ssh-ed25519@openssh.com", 3)];
-const ED25519_KEY_BYTES: usize = 32;
-
-/// Whether this public key says that it is of a type which OpenSSH 6.0 lacks.
-pub fn is_ed25519(key: &str) -> bool {
-    let kind = key.split_whitespace().next();
-    ED25519_KEY_TYPES
-        .iter()
-        .any(|(name, _)| kind == Some(*name))
+/// Which ECDSA and RSA keys are accepted for one purpose.
+struct KeyPolicy {
+    types: &'static [&'static str],
+    min_rsa_bytes: usize,
+    wanted: &'static str,
 }
 
-/// Accepts a key of `site.ssh_keys`, which may also be ed25519, and trims it.
+const ENROLMENT_KEYS: KeyPolicy = KeyPolicy {
+    types: &["ecdsa-sha2-nistp256", "ssh-rsa"],
+    min_rsa_bytes: MIN_RSA_MODULUS_BYTES,
+    wanted: "an `ecdsa-sha2-nistp256` or `ssh-rsa` (3072 bits or more) public key \
+             (no ed25519, so that the secrets suit both platforms)",
+};
+
+const LOGIN_KEYS: KeyPolicy = KeyPolicy {
+    types: &[
+        "ecdsa-sha2-nistp256",
+        "ecdsa-sha2-nistp384",
+        "ecdsa-sha2-nistp521",
+        "ssh-rsa",
+    ],
+    min_rsa_bytes: 2048 / 8,
+    wanted: "an ed25519 (Proxmox VE 9 only), ECDSA or RSA (2048 bits or more) public key",
+};
+
+const WANTED_WHOLE_KEY: &str = "a complete key: copy the whole line from its .pub file";
+
+/// A type of key that OpenSSH 6.0 lacks.
+struct ModernKeyType {
+    name: &'static str,
+    field_count: usize,
+    /// The index of the field with the curve's point.
+    point_field: usize,
+    point_bytes: usize,
+}
+
+/// Those with `sk-` live on a security key.
+#[rustfmt::skip]
+static MODERN_KEY_TYPES: [ModernKeyType; 3] = [
+    ModernKeyType { name: "ssh-ed25519", field_count: 2, point_field: 1, point_bytes: 32 },
+    ModernKeyType { name: "sk-ssh-ed25519@openssh.com", field_count: 3, point_field: 1, point_bytes: 32 },
+    ModernKeyType { name: "sk-ecdsa-sha2-nistp256@openssh.com", field_count: 4, point_field: 2, point_bytes: 65 },
+];
+
+fn modern_type_of(key: &str) -> Option<&'static ModernKeyType> {
+    let name = key.split_whitespace().next()?;
+    MODERN_KEY_TYPES.iter().find(|kind| kind.name == name)
+}
+
+/// Whether this public key says that it is of a type which OpenSSH 6.0 lacks.
+pub fn needs_modern_openssh(key: &str) -> bool {
+    modern_type_of(key).is_some()
+}
+
+/// Accepts a key of `site.ssh_keys`, and trims it.
 pub fn login_key(text: &str) -> Validated<String> {
     let key = text.trim();
-    if !is_ed25519(key) || key.contains(char::is_control) {
-        return ecdsa_or_rsa_key(key, WANTED_LOGIN_KEY);
-    }
+    let Some(kind) = modern_type_of(key).filter(|_| !key.contains(char::is_control)) else {
+        return ecdsa_or_rsa_key(key, &LOGIN_KEYS);
+    };
 
     let is_whole = parse_bare_key(key).is_some_and(|line| {
         let fields = line.fields().unwrap_or_default();
-        ED25519_KEY_TYPES.contains(&(line.kind, fields.len()))
-            && fields[0] == line.kind.as_bytes()
-            && fields[1].len() == ED25519_KEY_BYTES
+        fields.len() == kind.field_count
+            && fields[0] == kind.name.as_bytes()
+            && fields[kind.point_field].len() == kind.point_bytes
     });
     accept_if(is_whole, key, WANTED_WHOLE_KEY)
 }
@@ -54,10 +88,10 @@ pub fn login_key(text: &str) -> Validated<String> {
 /// Accepts a strong public key of a type that OpenSSH 6.0 knows (docs/dev/facts.md 11), and trims
 /// it.
 pub(crate) fn public_key(text: &str) -> Validated<String> {
-    ecdsa_or_rsa_key(text, WANTED_KEY)
+    ecdsa_or_rsa_key(text, &ENROLMENT_KEYS)
 }
 
-fn ecdsa_or_rsa_key(text: &str, wanted: &str) -> Validated<String> {
+fn ecdsa_or_rsa_key(text: &str, policy: &KeyPolicy) -> Validated<String> {
     let key = text.trim();
     let words: Vec<&str> = key.split_whitespace().collect();
     if key.contains(['\r', '\n']) && count_keys(&words) > 0 {
@@ -72,14 +106,14 @@ fn ecdsa_or_rsa_key(text: &str, wanted: &str) -> Validated<String> {
     };
     if words
         .first()
-        .is_some_and(|kind| ACCEPTED_KEY_TYPES.contains(kind))
+        .is_some_and(|kind| policy.types.contains(kind))
         && !is_whole()
     {
         return Err(WANTED_WHOLE_KEY.into());
     }
 
-    let is_valid = !key.chars().any(char::is_control) && public_number(key).is_some();
-    accept_if(is_valid, key, wanted)
+    let is_valid = !key.chars().any(char::is_control) && public_number(key, policy).is_some();
+    accept_if(is_valid, key, policy.wanted)
 }
 
 /// Refuses several keys in one string: sshd would take all but the first for a comment.
@@ -144,7 +178,7 @@ pub(super) fn check_key_pairs(secrets: &SiteSecrets, findings: &Findings) {
         }
 
         let is_pair = decode_pem(private)
-            .zip(public_number(public))
+            .zip(public_number(public, &ENROLMENT_KEYS))
             .is_some_and(|((_, der), number)| contains_bytes(&der, &number));
         if !is_pair
             && !findings.has_error(&format!("site.secrets.{name}"))
@@ -165,10 +199,10 @@ fn parse_bare_key(text: &str) -> Option<PublicKeyLine<'_>> {
 }
 
 /// The modulus or curve point of an acceptable key, which its private half contains too.
-fn public_number(text: &str) -> Option<Vec<u8>> {
-    let key = parse_bare_key(text).filter(|key| ACCEPTED_KEY_TYPES.contains(&key.kind))?;
+fn public_number(text: &str, policy: &KeyPolicy) -> Option<Vec<u8>> {
+    let key = parse_bare_key(text).filter(|key| policy.types.contains(&key.kind))?;
     key.public_number()
-        .filter(|number| key.kind != "ssh-rsa" || number.len() >= MIN_RSA_MODULUS_BYTES)
+        .filter(|number| key.kind != "ssh-rsa" || number.len() >= policy.min_rsa_bytes)
 }
 
 /// The key type and DER content of a PEM file.
@@ -208,6 +242,20 @@ mod tests {
         ] {
             let found = login_key(&text).unwrap_err();
             assert!(found.contains(wanted), "{text}: {found}");
+        }
+    }
+
+    #[test]
+    fn an_ecdsa_security_key_may_log_in_if_it_is_whole() {
+        let kind = "sk-ecdsa-sha2-nistp256@openssh.com";
+        let fields: [&[u8]; 4] = [kind.as_bytes(), b"nistp256", &[4; 65], b"ssh:"];
+        let mut bytes = Vec::new();
+        for field in fields {
+            bytes.extend(u32::try_from(field.len()).unwrap().to_be_bytes());
+            bytes.extend(field);
+            let key = format!("{kind} {}", STANDARD.encode(&bytes));
+            assert_eq!(login_key(&key).is_ok(), field == b"ssh:");
+            assert!(needs_modern_openssh(&key));
         }
     }
 

@@ -56,7 +56,7 @@ pub use load::{
 };
 pub use nas::NasConfig;
 pub use ports::{NicRules, NicSelector, ServerNicRules};
-pub use proxmox::ProxmoxConfig;
+pub use proxmox::{ProxmoxConfig, ProxmoxVersion};
 pub use range::AddressRange;
 use serde::Serialize;
 pub use shown::{Disclosure, describe_value, escape_invisible};
@@ -453,7 +453,7 @@ impl MasterConfig {
     }
 }
 
-/// `[backup]`. The schedules are in cron syntax.
+/// `[backup]`. The schedules are as [`values::schedule`] returns them.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct BackupConfig {
     /// When all guests are backed up.

@@ -5,12 +5,15 @@ use std::net::Ipv4Addr;
 
 use serde::Serialize;
 
-use crate::read::{BOND_MODES, MTU_BYTES, VLAN_IDS};
+use crate::read::{BOND_MODES, MAX_MTU_BYTES, VLAN_IDS};
 use crate::reader::TableReader;
 use crate::{Disclosure, Network, NicSelector, Site, ports, values};
 
 /// The MTU of an interface for which the site sets none.
 pub const DEFAULT_MTU: u16 = 1500;
+
+/// The least that Proxmox's own network settings take.
+const MIN_MTU_BYTES: i64 = 1280;
 
 /// One entry of `[[networks]]`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -145,7 +148,7 @@ fn read_network(section: &TableReader, earlier: &[ExtraNetwork]) -> ExtraNetwork
             .number("vlan", VLAN_IDS)
             .and_then(|number| u16::try_from(number).ok()),
         bond_mode: section.text_or_default("bond_mode", values::one_of(BOND_MODES)),
-        mtu: section.number_or_default("mtu", MTU_BYTES),
+        mtu: section.number_or_default("mtu", MIN_MTU_BYTES..=MAX_MTU_BYTES),
         subnet: section.text("subnet", values::network),
         carries: sorted(section.text_list("carries", Disclosure::Value, Traffic::parse)),
     };

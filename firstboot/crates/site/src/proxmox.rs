@@ -3,11 +3,42 @@
 use serde::Serialize;
 
 use crate::reader::TableReader;
-use crate::values;
+use crate::values::{self, Validated};
+
+/// The release of Proxmox VE that a site is made for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+pub enum ProxmoxVersion {
+    #[serde(rename = "3.2")]
+    Pve3,
+    #[serde(rename = "9")]
+    Pve9,
+}
+
+impl ProxmoxVersion {
+    /// The value in the site file.
+    pub fn number(self) -> &'static str {
+        match self {
+            Self::Pve3 => "3.2",
+            Self::Pve9 => "9",
+        }
+    }
+
+    pub fn parse(text: &str) -> Validated<Self> {
+        match text {
+            "3.2" => Ok(Self::Pve3),
+            "9" => Ok(Self::Pve9),
+            _ => Err("one of: 9, 3.2".to_owned()),
+        }
+    }
+}
 
 #[derive(Clone, Debug, Serialize)]
 pub struct ProxmoxConfig {
+    /// `None` if the site may be used with either release.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub version: Option<ProxmoxVersion>,
     /// One of [`Self::REPOSITORIES`]. `None` leaves apt's sources as they are.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub repository: Option<String>,
 }
 
@@ -15,12 +46,16 @@ impl ProxmoxConfig {
     pub const REPOSITORIES: &[&str] = &["enterprise", "no-subscription", "test"];
 
     pub(crate) fn is_default(&self) -> bool {
-        self.repository.is_none()
+        self.version.is_none() && self.repository.is_none()
     }
 }
 
 pub(crate) fn read(section: &TableReader) -> ProxmoxConfig {
+    let version = section.text("version", ProxmoxVersion::parse);
     let repository = section.text("repository", values::one_of(ProxmoxConfig::REPOSITORIES));
     section.finish();
-    ProxmoxConfig { repository }
+    ProxmoxConfig {
+        version,
+        repository,
+    }
 }

@@ -5,6 +5,7 @@ mod disk;
 mod hash;
 mod names;
 mod network;
+mod schedule;
 mod ups;
 
 use std::net::Ipv4Addr;
@@ -12,14 +13,15 @@ use std::net::Ipv4Addr;
 use cias_host::hex;
 use cias_host::mac::Mac;
 pub use disk::{
-    auto_installer_accepts, disk_path, installable_disk, installer_accepts, literal_serial,
-    world_wide_name, wwn_digits,
+    auto_installer_accepts, disk_path, installable_disk, installer_accepts, is_disk_pattern,
+    literal_serial, world_wide_name, wwn_digits,
 };
 pub use hash::{YESCRYPT_PREFIX, password_hash, root_password_hash};
 pub(crate) use names::expand_name_pattern;
-pub use names::{name_pattern, node_name};
+pub use names::{host_label, name_pattern, node_name};
 pub(crate) use network::PREFIX_LENGTHS;
 pub use network::{InterfaceAddress, Network, address, client_network, interface, network};
+pub use schedule::{is_cron_schedule, schedule};
 use serde::{Serialize, Serializer};
 pub(crate) use ups::ups_name;
 
@@ -106,6 +108,19 @@ pub fn host(text: &str) -> Validated<String> {
         .map_err(|_| "an IPv4 address or a host name such as mail.example.com".into())
 }
 
+/// A [`host`], or a single label such as `nas`, which the nodes look up in their own domain.
+pub fn host_or_label(text: &str) -> Validated<String> {
+    single_label(text).map_or_else(|| host(text), Ok)
+}
+
+/// `text` in lower case, if it is one label and not a number.
+fn single_label(text: &str) -> Option<String> {
+    let label = host_label(text).ok()?;
+    label
+        .contains(|c: char| !c.is_ascii_digit())
+        .then_some(label)
+}
+
 /// A mail relay's user name. A colon would end the name in postfix's password table.
 pub(crate) fn relay_user(text: &str) -> Validated<String> {
     let is_valid =
@@ -160,29 +175,6 @@ pub fn redacted_url(url: &str) -> String {
     )
 }
 
-/// A time as `vzdump.cron` writes it: PVE 3.2 knows jobs of this form only (docs/dev/facts.md 12).
-pub fn schedule(text: &str) -> Validated<String> {
-    let is_number_up_to =
-        |field: &str, max: u8| parse_digits::<u8>(field).is_some_and(|number| number <= max);
-    let is_day = |field: &str| {
-        field.len() == 1 && parse_digits::<u8>(field).is_some_and(|day| (1..=7).contains(&day))
-    };
-
-    let is_valid = match text.split(' ').collect::<Vec<_>>()[..] {
-        [minute, hour, "*", "*", days] => {
-            is_number_up_to(minute, 59)
-                && is_number_up_to(hour, 23)
-                && (days == "*" || days.split(',').all(is_day))
-        }
-        _ => false,
-    };
-    accept_if(
-        is_valid,
-        text,
-        "MINUTE HOUR * * DAYS, with days from 1 (Monday) to 7 or *, such as 0 2 * * 7",
-    )
-}
-
 /// `FIRST..LAST` between `min` and 254.
 pub(crate) fn octet_range(min: u8) -> impl Fn(&str) -> Validated<(u8, u8)> {
     move |text| {
@@ -212,10 +204,7 @@ pub fn dns_label(text: &str) -> Validated<String> {
 
 /// The nodes' domain: a [`domain`], or on Proxmox VE 9 also a single label such as `lan`.
 pub fn node_domain(text: &str) -> Validated<String> {
-    match dns_label(&text.to_ascii_lowercase()) {
-        Ok(label) if !label.chars().all(|c| c.is_ascii_digit()) => Ok(label),
-        _ => domain(text),
-    }
+    single_label(text).map_or_else(|| domain(text), Ok)
 }
 
 /// A domain with a dot, returned in lower case. Proxmox's installer refuses an FQDN that matches the
@@ -260,18 +249,34 @@ pub fn dotted_name(text: &str) -> Validated<String> {
 
 /// A mail address that Proxmox's installer takes too (docs/dev/facts.md 3.2).
 pub fn mail(text: &str) -> Validated<String> {
+    mail_with_domain(text, |domain| dotted_name(domain).is_ok())
+}
+
+/// A [`mail`] address, or on Proxmox VE 9 also one whose domain is a single label: `root@pve`.
+pub fn mail_or_local(text: &str) -> Validated<String> {
+    if is_local_mail(text) {
+        Ok(text.to_owned())
+    } else {
+        mail(text)
+    }
+}
+
+/// Whether `text` is a mail address whose domain is a single label.
+pub fn is_local_mail(text: &str) -> bool {
+    mail_with_domain(text, |domain| single_label(domain).is_some()).is_ok()
+}
+
+fn mail_with_domain(text: &str, is_domain: fn(&str) -> bool) -> Validated<String> {
     let is_legal = |c: char| c.is_ascii_alphanumeric() || "._+-".contains(c);
-    let is_valid = text.split_once('@').is_some_and(|(user, host)| {
-        !user.is_empty()
-            && user.chars().all(is_legal)
-            && dotted_name(&host.to_ascii_lowercase()).is_ok()
+    let is_valid = text.split_once('@').is_some_and(|(user, domain)| {
+        !user.is_empty() && user.chars().all(is_legal) && is_domain(&domain.to_ascii_lowercase())
     });
     accept_if(is_valid, text, "a mail address such as admin@example.com")
 }
 
 /// A time server by address or by name.
 pub(crate) fn time_server(text: &str) -> Validated<String> {
-    host(text).map_err(|_| "an IPv4 address or a host name such as ntp.example.com".into())
+    host_or_label(text).map_err(|_| "an IPv4 address or a host name such as ntp.example.com".into())
 }
 
 /// A time zone as `Europe/Berlin`. `UTC` is short for `Etc/UTC`.

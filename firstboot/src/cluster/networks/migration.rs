@@ -28,7 +28,9 @@ pub(crate) fn update(system: &System, site: &Site) -> Result<()> {
         return Ok(());
     };
     let nodes: Vec<_> = peers::all(root).iter().map(|peer| peer.address).collect();
-    let answering = answering_nodes(system.runner, subnet, &nodes, DEFAULT_MTU)?;
+    let network = site.networks.iter().find(|it| it.subnet == wanted);
+    let mtu = network.map_or(DEFAULT_MTU, |it| it.mtu.min(DEFAULT_MTU));
+    let answering = answering_nodes(system.runner, subnet, &nodes, mtu)?;
     if nodes.is_empty() || answering.len() < nodes.len() {
         return Ok(());
     }

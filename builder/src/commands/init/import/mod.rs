@@ -129,7 +129,7 @@ impl Importer<'_> {
 
     fn import_settings(&mut self, known: &KnownNames) {
         let file = &mut self.file;
-        let mail = file.take_text("global.mailto", values::mail);
+        let mail = file.take_text("global.mailto", values::mail_or_local);
         let timezone = file.take_text("global.timezone", |text| known.timezone(text));
         let keyboard = file.take_text("global.keyboard", |text| known.keyboard(text));
         let country = file.take_text("global.country", |text| {
@@ -175,7 +175,9 @@ impl Importer<'_> {
             let place = format!("{SSH_KEYS}[{index}]");
             accepted.extend(self.file.accept(&place, keys::login_key(key.trim())));
         }
-        self.set("site", "ssh_keys", Value::from_iter(accepted));
+        if !accepted.is_empty() {
+            self.set("site", "ssh_keys", Value::from_iter(accepted));
+        }
         Ok(())
     }
 
@@ -207,7 +209,7 @@ impl Importer<'_> {
             );
         }
         if self.args.gateway.is_none() {
-            file.note("network", "nodes need fixed addresses in one subnet, and the file has none for them: give --gateway and --addresses, unless the default 10.0.0.0/8 is yours");
+            file.note("network", "nodes need fixed addresses in one subnet, and the file has none for them: give --gateway and --addresses");
         }
 
         if let Some(dns) = dns.filter(|dns| Some(*dns) != router) {

@@ -3,8 +3,9 @@
 use anyhow::Result;
 use cias_host::outcome::ErrorClass;
 use cias_platform::{Platform, installer};
-use cias_site::{Site, keys, values};
+use cias_site::{ProxmoxVersion, Site, keys, values};
 
+use super::preinstall::choose::glob_matches;
 use super::storage_check;
 use super::system_volume::SystemVolumeLayout;
 
@@ -19,6 +20,7 @@ pub fn ensure_supported(platform: Platform, file: &str, site: &Site) -> Result<(
 /// Fails if `site` has a value that needs a newer platform. This is for a server that is installed
 /// already, to which the installer's other limits do not apply.
 pub fn ensure_values_supported(platform: Platform, file: &str, site: &Site) -> Result<()> {
+    fail_with_first(file, other_version(platform, site).as_slice())?;
     fail_with_first(file, &storage_check::unsupported_keys(platform, site))?;
     if installer::of(platform).takes_answer_file() {
         return Ok(());
@@ -37,12 +39,18 @@ fn fail_with_first(file: &str, findings: &[(String, String, String)]) -> Result<
 
 /// Returns the key, its problem and the fix, for each such key.
 pub fn unsupported_keys(platform: Platform, site: &Site) -> Vec<(String, String, String)> {
+    if let Some(finding) = other_version(platform, site) {
+        return vec![finding];
+    }
+
     let installer = installer::of(platform);
     let mut findings = storage_check::unsupported_keys(platform, site);
 
     for (section, filter) in site.disk_filters() {
         if let Some(path) = &filter.path
-            && !installer.accepts_disk_name(path.trim_start_matches("/dev/"))
+            && !disk_names(path)
+                .iter()
+                .any(|name| installer.accepts_disk_name(name))
         {
             let problem = format!("{} cannot be installed on {path:?}", platform.name());
             let fix = "choose another disk, such as /dev/sda".into();
@@ -83,6 +91,43 @@ pub fn unsupported_keys(platform: Platform, site: &Site) -> Vec<(String, String,
     findings
 }
 
+/// The value of `proxmox.version` that stands for `platform`.
+pub fn version_of(platform: Platform) -> ProxmoxVersion {
+    match platform {
+        Platform::Pve3 => ProxmoxVersion::Pve3,
+        Platform::Pve9 => ProxmoxVersion::Pve9,
+    }
+}
+
+/// The finding for a site that is made for the other platform, which may erase another disk.
+fn other_version(platform: Platform, site: &Site) -> Option<(String, String, String)> {
+    let named = site.proxmox.version?.number();
+    let found = version_of(platform).number();
+    (named != found).then(|| {
+        (
+            "proxmox.version".to_owned(),
+            format!("the site is made for Proxmox VE {named}, but is used with {found}"),
+            format!("use Proxmox VE {named}, or set the key to {found:?}"),
+        )
+    })
+}
+
+/// The name of the disk at `path`. For a pattern, the usual names that fit it.
+fn disk_names(path: &str) -> Vec<String> {
+    let wanted = path.trim_start_matches("/dev/");
+    if !values::is_disk_pattern(wanted) {
+        return vec![wanted.to_owned()];
+    }
+
+    let mut names = Vec::new();
+    for (number, letter) in ('a'..='z').enumerate() {
+        names.extend(["sd", "vd", "hd", "xvd"].map(|driver| format!("{driver}{letter}")));
+        names.extend([format!("nvme{number}n1"), format!("cciss/c{number}d0")]);
+    }
+    names.retain(|name| glob_matches(wanted, name));
+    names
+}
+
 /// The values that only Proxmox VE 9 accepts, in the form of [`unsupported_keys`].
 fn values_that_need_pve9(site: &Site) -> Vec<(String, String, String)> {
     let mut findings = Vec::new();
@@ -95,10 +140,14 @@ fn values_that_need_pve9(site: &Site) -> Vec<(String, String, String)> {
     };
 
     let general = &site.site;
-    if general.ssh_keys.iter().any(|key| keys::is_ed25519(key)) {
+    if general
+        .ssh_keys
+        .iter()
+        .any(|key| keys::needs_modern_openssh(key))
+    {
         report(
             "site.ssh_keys",
-            "Proxmox VE 3.2 does not support ed25519 keys",
+            "Proxmox VE 3.2 does not support ed25519 keys or security keys",
             "give an ECDSA or RSA key",
         );
     }
@@ -121,6 +170,19 @@ fn values_that_need_pve9(site: &Site) -> Vec<(String, String, String)> {
             ),
             "give a domain with a dot, such as home.arpa",
         );
+    }
+    if values::is_local_mail(&general.mail) {
+        let problem = "Proxmox VE 3.2 needs a dot in the address's domain";
+        report("site.mail", problem, "give another address");
+    }
+    for (key, schedule) in [
+        ("backup.guests", &site.backup.guests),
+        ("backup.gateway", &site.backup.gateway),
+    ] {
+        if !values::is_cron_schedule(schedule) {
+            let problem = "Proxmox VE 3.2 runs a job only at one time, on chosen weekdays";
+            report(key, problem, "give a schedule such as mon..fri 22:30");
+        }
     }
     if site.network.vlan_aware {
         report(
@@ -211,6 +273,7 @@ mod tests {
             |platform, more| ensure_values_supported(platform, "site.toml", &example_with(more));
         assert!(check(Platform::Pve3, "maxvz = 0").is_err());
         assert!(check(Platform::Pve3, "[network]\nvlan_aware = true").is_err());
+        assert!(check(Platform::Pve9, "[proxmox]\nversion = '3.2'").is_err());
         check(Platform::Pve9, "maxvz = 0").unwrap();
         check(Platform::Pve3, "disk.path = '/dev/nvme0n1'").unwrap();
     }

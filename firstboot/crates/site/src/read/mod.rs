@@ -40,7 +40,10 @@ const RESERVED_TCP_PORTS: &[u16] = &[
 pub(crate) const VLAN_IDS: RangeInclusive<i64> = 1..=4094;
 
 /// Corosync, the discovery of servers and the guests all send frames of up to 1500 bytes.
-pub(crate) const MTU_BYTES: RangeInclusive<i64> = 1500..=9000;
+const LAN_MTU_BYTES: RangeInclusive<i64> = 1500..=MAX_MTU_BYTES;
+
+/// The limit of Proxmox's own network settings.
+pub(crate) const MAX_MTU_BYTES: i64 = 65_520;
 
 /// SMTP with implicit TLS (RFC 8314).
 const IMPLICIT_TLS_PORT: u16 = 465;
@@ -229,7 +232,11 @@ fn general(
         ),
         rack: section.text_or_default("rack", values::dns_label),
         mail: string_or(
-            section.required("mail", "the administrator's mail address", values::mail),
+            section.required(
+                "mail",
+                "the administrator's mail address",
+                values::mail_or_local,
+            ),
             "",
         ),
         timezone: section.text_or_default("timezone", values::timezone),
@@ -361,7 +368,7 @@ fn network(section: &TableReader) -> NetworkConfig {
         guest_vlans: guest_vlans(section),
         vlan_aware: section.flag_or_default("vlan_aware"),
         mtu: section
-            .number("mtu", MTU_BYTES)
+            .number("mtu", LAN_MTU_BYTES)
             .and_then(|number| u16::try_from(number).ok()),
         ntp: section
             .text_list("ntp", Disclosure::Value, values::time_server)
@@ -520,7 +527,7 @@ fn notify(section: &TableReader, secrets_file: Option<&SecretsFile>) -> NotifyCo
     };
 
     let notify = NotifyConfig {
-        mail: section.text("mail", values::mail),
+        mail: section.text("mail", values::mail_or_local),
         relay: section.text("relay", values::host),
         relay_port,
         relay_tls: string_or(

@@ -31,7 +31,8 @@ pub static SITE_KEYS: &[SiteKey] = &[
         .with_default(Text("de")),
     key("site.keyboard", AtInstallation, "keyboard layout of the console")
         .with_default(Text("en-us")),
-    key("site.ssh_keys", AtInstallation, "public keys that may log in as root"),
+    key("site.ssh_keys", AtOnce, "public keys that may log in as root")
+        .with_caveat("only for added keys: delete a removed one from /root/.ssh/authorized_keys"),
 
     key("site.secrets.key", ByRotation,
         "the site key, which signs messages between nodes and the site on the ISO")
@@ -83,7 +84,8 @@ pub static SITE_KEYS: &[SiteKey] = &[
         "the founder's own address, which it keeps when another node becomes Master")
         .with_default(Text("10.254.0.1")).with_example("10.254.0.1"),
     key("network.bond_mode", AfterReboot,
-        "how the NICs share the load; only active-backup is known to carry cluster traffic")
+        "how the NICs share the load; on Proxmox VE 3.2 only active-backup is known \
+         to carry cluster traffic")
         .with_default(Text("active-backup")),
     key("network.bond_miimon", AfterReboot, "milliseconds between two checks of the links")
         .with_default(Number(100)),
@@ -286,8 +288,8 @@ pub static SITE_KEYS: &[SiteKey] = &[
         .with_default(Flag(false)).since("0.3.0"),
 
     key("install.disk.path", AtInstallation,
-        "path of the system disk; together, the keys of this section must leave exactly one \
-         disk"),
+        "path of the system disk, with `*` and `?` as wildcards; together, the keys of this \
+         section must leave exactly one disk"),
     key("install.disk.serial", AtInstallation, "serial number of the system disk"),
     key("install.disk.wwn", AtInstallation, "world wide name of the system disk"),
     key("install.disk.model", AtInstallation,
@@ -351,9 +353,11 @@ pub static SITE_KEYS: &[SiteKey] = &[
          too")
         .with_default(Flag(false)).since("0.2.0"),
 
-    key("backup.guests", AtOnce, "when guests are backed up, in cron's format")
+    key("backup.guests", AtOnce,
+        "when guests are backed up; `init` writes 04:00, because summer time skips 02:00. Proxmox \
+         VE 9 also takes schedules such as `*/2:00` and `monthly`")
         .with_default(Text("0 2 * * 7")),
-    key("backup.gateway", AtOnce, "when the gateway VM is backed up, in cron's format")
+    key("backup.gateway", AtOnce, "when the gateway VM is backed up")
         .with_default(Text("0 2 * * 1")),
     key("backup.storage", AtOnce,
         "the `[[storage]]` or `[[nas]]` for the backups of all guests but the gateway VM; by \
@@ -372,6 +376,10 @@ pub static SITE_KEYS: &[SiteKey] = &[
          `pvesm`](../how-to/add-external-storage.md)")
         .since("0.3.0").with_caveat(STORAGE_CAVEAT).reported_as("storage"),
 
+    key("proxmox.version", AtOnce,
+        "the release that the site is made for; ISOs and nodes of the other one refuse it. Without \
+         this key and `--iso`, `check` and `match` assume 3.2")
+        .since("0.4.0"),
     key("proxmox.repository", AtOnce,
         "the [package repository](../how-to/update.md) of Proxmox VE 9; without the key, apt's \
          sources stay as they are")

@@ -4,6 +4,7 @@
 mod declarations;
 #[cfg(test)]
 mod tests;
+pub mod widened;
 
 use std::fmt;
 

@@ -31,7 +31,7 @@ pub(super) fn read(
     let number = |range| section.number(name, range).map(|it| it.to_string());
     match name {
         "content" => list(section, name, |text| content_type(kind, text)),
-        "nodes" => list(section, name, values::dns_label),
+        "nodes" => list(section, name, values::host_label),
         "port" => number(1..=65535),
         "maxfiles" => number(0..=365),
         "max-protected-backups" | "fast-io-fail-tmo" => number(-1..=65535),
@@ -91,7 +91,7 @@ fn server(text: &str) -> Validated<String> {
     if text.parse::<IpAddr>().is_ok() {
         return Ok(text.to_owned());
     }
-    values::host(text)
+    values::host_or_label(text)
 }
 
 fn path(text: &str) -> Validated<String> {

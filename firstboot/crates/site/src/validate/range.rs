@@ -119,7 +119,7 @@ mod tests {
         let twice = "name = 'oak'\n[[nodes.machine]]\nserial = 'B'\nname = 'oak'";
         for (line, key, wanted) in [
             ("name = 'oak.lan'", "name", "without its domain"),
-            ("name = 'Oak'", "name", "lower-case"),
+            ("name = 'o_k'", "name", "inner hyphens"),
             ("name = '12'", "name", "a letter"),
             ("name = 'localhost'", "name", "another name"),
             (twice, "name", "change one of them"),

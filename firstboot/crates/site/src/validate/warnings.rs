@@ -1,8 +1,13 @@
 //! Warnings about values that are allowed but may not be intended.
 
+use std::collections::BTreeSet;
+
 use super::SiteValidator;
-use crate::MAX_NODES;
 use crate::gateway::GatewayKind;
+use crate::{MAX_NODES, ProxmoxVersion, values};
+
+/// A random UUID practically never has fewer different digits.
+const MIN_DISTINCT_TOKEN_DIGITS: usize = 6;
 
 impl SiteValidator<'_> {
     pub(super) fn add_warnings(&self) {
@@ -12,6 +17,45 @@ impl SiteValidator<'_> {
         self.warn_about_hosts_in_zentyals_zone();
         self.warn_about_gateway_without_moosefs();
         self.warn_about_unused_storage_clients();
+        self.warn_about_local_mail();
+        self.warn_about_guessable_tokens();
+    }
+
+    /// The address that gets the alarms, with its key.
+    fn alarm_recipient(&self) -> (&'static str, &str) {
+        match &self.site.notify.mail {
+            Some(mail) => ("notify.mail", mail),
+            None => ("site.mail", &self.site.site.mail),
+        }
+    }
+
+    fn warn_about_local_mail(&self) {
+        let (key, recipient) = self.alarm_recipient();
+        if values::is_local_mail(recipient) && self.site.notify.webhook.is_none() {
+            let sentence = format!(
+                "{recipient} has no full domain, so alarms will probably reach nobody: give \
+                 another address, or set notify.webhook"
+            );
+            self.findings.warn(key, &sentence);
+        }
+    }
+
+    fn warn_about_guessable_tokens(&self) {
+        for (index, user) in self.site.api_user.iter().enumerate() {
+            let Some(secret) = self.site.secrets.api_user.get(&user.name) else {
+                continue;
+            };
+            let digits: BTreeSet<char> = secret.chars().filter(char::is_ascii_hexdigit).collect();
+            if digits.len() < MIN_DISTINCT_TOKEN_DIGITS {
+                let sentence = format!(
+                    "the token_secret of {} is not random, so a stranger can guess it and act as \
+                     {}: take one from `cat /proc/sys/kernel/random/uuid`",
+                    user.name, user.role
+                );
+                self.findings
+                    .warn(&format!("api_user[{index}].token"), &sentence);
+            }
+        }
     }
 
     /// The gateway VM's backups go to `MooseFS`.
@@ -24,8 +68,8 @@ impl SiteValidator<'_> {
         }
     }
 
-    /// The nodes find each other by multicast, which is known to work only with active-backup
-    /// (docs/dev/facts.md 9 and 16).
+    /// Nodes of Proxmox VE 3.2 find each other by multicast, which is known to work only with
+    /// active-backup (docs/dev/facts.md 9 and 16).
     fn warn_about_bond_mode(&self) {
         let key = "network.bond_mode";
         let mode = self.site.network.bond_mode.as_str();
@@ -40,9 +84,12 @@ impl SiteValidator<'_> {
             }
             _ => "needs a switch that has these NICs in one static group",
         };
-        let consequence = format!(
-            "{mode} {caveat}, and the cluster's multicast is known to pass active-backup only: take that, unless you have tested this one"
-        );
+        let advice = match self.site.proxmox.version {
+            Some(ProxmoxVersion::Pve9) if mode == "802.3ad" => ", set to the fast rate",
+            Some(ProxmoxVersion::Pve9) => "",
+            _ => "; on Proxmox VE 3.2, only active-backup is known to pass the cluster's multicast",
+        };
+        let consequence = format!("{mode} {caveat}{advice}");
         self.findings.warn(key, &consequence);
     }
 
@@ -134,10 +181,7 @@ impl SiteValidator<'_> {
         }
 
         // Without a relay, the nodes look up the recipient's mail server themselves.
-        let (key, recipient) = match &site.notify.mail {
-            Some(mail) => ("notify.mail", mail),
-            None => ("site.mail", &site.site.mail),
-        };
+        let (key, recipient) = self.alarm_recipient();
         if let Some((_, host)) = recipient.to_ascii_lowercase().split_once('@') {
             warn_if_inside(
                 key,

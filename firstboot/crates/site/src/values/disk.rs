@@ -2,20 +2,29 @@
 
 use super::{Validated, accept_if};
 
-/// A kernel device name. Links below `/dev/disk` may name another disk in the installer than later.
+/// A kernel device name, or a pattern for it. Links below `/dev/disk` may name another disk in the
+/// installer than later.
 pub fn disk_path(text: &str) -> Validated<String> {
     let name = text.strip_prefix("/dev/").unwrap_or_default();
     let is_valid = !name.is_empty()
-        && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '/')
+        && name
+            .chars()
+            .all(|c| c.is_ascii_alphanumeric() || "/*?".contains(c))
         && !name.starts_with("disk/")
         && !name.split('/').any(str::is_empty);
     accept_if(is_valid, text, disk_advice(name))
 }
 
-/// A disk on which the installer of at least one platform can install.
+/// Whether `text` has wildcards.
+pub fn is_disk_pattern(text: &str) -> bool {
+    text.contains(['*', '?'])
+}
+
+/// A disk on which the installer of at least one platform can install. A pattern is checked only
+/// once the platform is known.
 pub fn installable_disk(text: &str) -> Validated<&str> {
     let name = text.strip_prefix("/dev/").unwrap_or_default();
-    if is_installable(name) {
+    if is_installable(name) || is_disk_pattern(name) {
         Ok(text)
     } else {
         Err(disk_advice(name).into())
@@ -75,9 +84,9 @@ fn disk_advice(name: &str) -> &'static str {
 
 /// A disk's serial number, which is compared literally and so must not be a pattern.
 pub fn literal_serial(text: &str) -> Validated<&str> {
-    let is_pattern = text.contains(['*', '?']);
-    let wanted = "the whole serial number, as `cias facts` shows it: only model knows * and ?";
-    if is_pattern {
+    let wanted =
+        "the whole serial number, as `cias facts` shows it: only model and path know * and ?";
+    if is_disk_pattern(text) {
         Err(wanted.into())
     } else {
         Ok(text)

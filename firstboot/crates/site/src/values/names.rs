@@ -8,22 +8,30 @@ const RESERVED_NAMES: [&str; 3] = ["localhost", "pvelocalhost", "cias-pve-master
 /// The spellings of the position in a pattern, each with its least number of digits.
 const POSITION_FIELDS: [(&str, usize); 3] = [("{pos}", 1), ("{pos:02}", 2), ("{pos:03}", 3)];
 
+/// A host name without its domain, returned in lower case, because DNS ignores the case and
+/// Proxmox VE does not.
+pub fn host_label(text: &str) -> Validated<String> {
+    dns_label(&text.to_ascii_lowercase())
+        .map_err(|_| "letters (a to z), digits and inner hyphens, at most 63".into())
+}
+
 /// A server's own host name. Proxmox's installer refuses one that is only a number.
 pub fn node_name(text: &str) -> Validated<String> {
     if text.contains('.') {
         return Err("the name without its domain, which is site.domain".into());
     }
-    if RESERVED_NAMES.contains(&text) {
+    let name = host_label(text)?;
+    if RESERVED_NAMES.contains(&name.as_str()) {
         return Err("another name: this one has a fixed meaning on every node".into());
     }
 
-    dns_label(text)?;
     let is_number = text.chars().all(|c| c.is_ascii_digit());
-    accept_if(!is_number, text, "a name with a letter, such as pve1")
+    accept_if(!is_number, &name, "a name with a letter, such as pve1")
 }
 
 /// How names are made from rack, row and position.
 pub fn name_pattern(text: &str) -> Validated<String> {
+    let text = &text.to_ascii_lowercase();
     let name = expand_name_pattern(text, "a", 1, 1);
     let has_position = name != expand_name_pattern(text, "a", 1, 2);
     // Released versions accept `{row}{pos}`, although it gives numbers.
@@ -35,7 +43,7 @@ pub fn name_pattern(text: &str) -> Validated<String> {
     accept_if(
         has_position && checked.is_ok(),
         text,
-        "lower-case letters, digits and hyphens with {pos}, such as pve{pos}, or pve{pos:02} for pve01; {rack} and {row} are optional",
+        "letters, digits and hyphens with {pos}, such as pve{pos}, or pve{pos:02} for pve01; {rack} and {row} are optional",
     )
 }
 

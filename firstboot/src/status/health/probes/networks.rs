@@ -69,13 +69,13 @@ fn find_fault(
         )));
     }
 
-    if let Some(names) = unreachable(system, subnet, others, DEFAULT_MTU)? {
+    if let Some(names) = unreachable(system, subnet, others, network.mtu.min(DEFAULT_MTU))? {
         return Ok(Some(format!(
             "does not reach {names}: check the cables and the switch"
         )));
     }
     let mtu = network.mtu;
-    if mtu == DEFAULT_MTU {
+    if mtu <= DEFAULT_MTU {
         return Ok(None);
     }
     Ok(unreachable(system, subnet, others, mtu)?.map(|names| {

@@ -441,7 +441,7 @@ fn filter_mismatch(disk: &Disk, all: &[Disk], filter: &DiskFilter) -> Option<Str
     let path = disk.path.to_string_lossy();
     let wanted = |key: &str, value: String| Some(format!("install.disk.{key} wants {value}"));
     if let Some(name) = &filter.path
-        && *name != path
+        && !glob_matches(name, &path)
     {
         wanted("path", name.clone())
     } else if let Some(serial) = &filter.serial
