@@ -335,7 +335,6 @@ fn what_would_fail_after_the_wipe_is_refused_before_any_write() {
 }
 
 /// The next boot has no `proxmox-cias-reinstall`, as nobody is there to choose that entry.
-#[cfg(feature = "failpoints")]
 #[test]
 fn after_a_power_cut_the_server_is_installed_or_boots_a_whole_system() {
     needs_root!();

@@ -33,9 +33,7 @@ mod old_target;
 mod operations;
 mod package_mismatch;
 mod package_scripts_pve9;
-#[cfg(feature = "failpoints")]
 mod power_cut;
-#[cfg(feature = "failpoints")]
 mod power_cut_disks;
 mod preinstall;
 mod preinstall_changes;

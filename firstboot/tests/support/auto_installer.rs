@@ -221,7 +221,6 @@ impl BootedServer {
 
     /// Does what a restart does: no file system stays mounted, and the kernel forgets the partitions
     /// of a disk that has lost its table.
-    #[cfg(feature = "failpoints")]
     pub fn power_on_again(&self) {
         self.machine.unmount_all();
         if self.machine.bytes(SYSTEM_DISK, 510, 2) == [0, 0] {

@@ -110,7 +110,6 @@ impl Machine {
     }
 
     /// The machine that the parent process has created at `root`, and will clean up.
-    #[cfg(feature = "failpoints")]
     pub fn lent(root: &Path) -> Self {
         let entries = fs::read_dir(root.join("images")).unwrap();
         let lent = |image: PathBuf| {
@@ -396,7 +395,6 @@ impl Machine {
 }
 
 /// Retries, because a process that has just ended may still hold the device.
-#[cfg(feature = "failpoints")]
 pub fn mount_read_only(device: &str, dir: &Path) {
     let end = Instant::now() + Duration::from_secs(30);
     loop {

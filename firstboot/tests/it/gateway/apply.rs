@@ -163,7 +163,6 @@ fn a_version_that_fails_after_the_switch_is_rolled_back_with_its_addresses() {
     );
 }
 
-#[cfg(feature = "failpoints")]
 #[test]
 fn after_a_kill_at_any_point_the_old_or_the_new_version_is_complete() {
     needs_root!();
