@@ -1,7 +1,8 @@
-//! A control group for a container whose init is systemd, which needs a tree of its own.
+//! A control group for a job of CI, or for a container whose systemd needs a tree of its own.
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 use walkdir::WalkDir;
@@ -16,7 +17,7 @@ impl ControlGroup {
         let mounts = fs::read_to_string("/proc/self/mounts")?;
         let memberships = fs::read_to_string("/proc/self/cgroup")?;
         let parent = own_group(&mounts, &memberships)
-            .context("found no mounted cgroup2, which systemd needs in a container")?;
+            .context("found no mounted cgroup2, which the lab needs")?;
 
         // Process ids are not unique: each lab below `ci/in-memory` has a namespace of its own.
         let directory = parent.join(format!("cias-lab-{:016x}", fastrand::u64(..)));
@@ -26,6 +27,17 @@ impl ControlGroup {
 
     pub(crate) fn directory(&self) -> &Path {
         &self.directory
+    }
+
+    /// The processor time of all processes that have been in the group or below it.
+    pub(crate) fn cpu_time(&self) -> Result<Duration> {
+        let file = self.directory.join("cpu.stat");
+        let reading = || format!("reading usage_usec in {}", file.display());
+        let text = fs::read_to_string(&file).with_context(reading)?;
+        let micros = text
+            .lines()
+            .find_map(|line| line.strip_prefix("usage_usec ")?.parse().ok());
+        Ok(Duration::from_micros(micros.with_context(reading)?))
     }
 }
 

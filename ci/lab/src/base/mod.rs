@@ -118,9 +118,25 @@ pub fn ensure(options: &BaseOptions) -> Result<BaseImage> {
     })
 }
 
-/// A tar of minimal Debian with apt, made once for each version; it lies beside the image.
-pub(crate) fn minimal_debian_tar(base: &BaseImage) -> Result<PathBuf> {
-    roots::ensure(&BuildWorkspace::for_image(base)?, "debian", &["apt"])
+/// A tar of the minimal Debian `suite` with apt, from this machine's mirror. It lies beside the image.
+pub(crate) fn minimal_debian_tar(base: &BaseImage, suite: &str) -> Result<PathBuf> {
+    let workspace = BuildWorkspace::for_image(base)?;
+    let host_suite = workspace.shell(". /etc/os-release && echo -n \"$VERSION_CODENAME\"")?;
+    let apt_sources = sources::for_release(&workspace.apt_sources()?, &host_suite, suite);
+    let bootstrap = format!(
+        "mmdebstrap --quiet --variant=minbase --include=apt \
+         --aptopt=\"$(apt-config dump Acquire::Check-Valid-Until Acquire::Check-Date)\" \
+         {suite} root.tar debian.sources"
+    );
+
+    let key = cache::key(&[bootstrap.as_bytes(), apt_sources.as_bytes()]);
+    let directory = workspace.cache.join(format!("minimal-debian-{key}"));
+    make_atomically(&directory, |part| {
+        write_file(part, "debian.sources", 0o644, &apt_sources)?;
+        workspace.shell_in(part, &bootstrap)?;
+        Ok(())
+    })?;
+    Ok(directory.join("root.tar"))
 }
 
 /// A directory beside the image with the `vmlinuz` and `initrd.img` of a guest with this `init`.

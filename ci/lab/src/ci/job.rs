@@ -2,11 +2,13 @@
 
 use std::time::Duration;
 
+use super::results::{JobOutcome, JobResult};
+
 /// The load that CI's machines can take, in percent of one processor.
 pub(super) const MACHINE_CAPACITY: f64 = 200.0;
 
 /// How a job loads the machine.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum JobSize {
     /// A cluster in containers, which mostly waits.
     Containers,
@@ -31,6 +33,15 @@ impl JobSize {
             Self::WholeMachine => MACHINE_CAPACITY,
         }
     }
+
+    /// How many times longer than on a quick machine such a job takes.
+    fn duration_factor(self, slowdown: f64) -> f64 {
+        match self {
+            // About half of the time is spent waiting for timers.
+            Self::Containers | Self::Soak => slowdown.midpoint(1.0),
+            Self::OneProcessor | Self::WholeMachine => slowdown,
+        }
+    }
 }
 
 /// One thing that CI runs.
@@ -42,20 +53,56 @@ pub(super) struct CiJob {
     /// the machine's slowdown in `$SLOWER`.
     pub(super) command: String,
     pub(super) size: JobSize,
-    /// The job's duration on a quick machine that also runs other jobs.
+    /// An estimate of the job's duration on a quick machine that also runs other jobs.
     pub(super) seconds: u32,
+    /// That duration according to the job's last pass.
+    pub(super) measured: Option<Duration>,
     /// The job runs even if the budget is spent.
     pub(super) is_core: bool,
 }
 
 impl CiJob {
+    /// Takes the duration from `result`, unless the job has failed or was repeated.
+    pub(super) fn learn_duration(&mut self, result: &JobResult) {
+        if result.outcome == JobOutcome::Passed {
+            let factor = self.size.duration_factor(result.slowdown.max(1.0));
+            self.measured = Some(Duration::from_secs(result.seconds.into()).div_f64(factor));
+        }
+    }
+
     /// How long the job takes on a machine that is so many times slower than a quick one.
     pub(super) fn expected_duration(&self, slowdown: f64) -> Duration {
-        let duration = Duration::from_secs(self.seconds.into());
-        match self.size {
-            // About half of that time is spent waiting for timers.
-            JobSize::Containers | JobSize::Soak => duration.mul_f64(slowdown.midpoint(1.0)),
-            JobSize::OneProcessor | JobSize::WholeMachine => duration.mul_f64(slowdown),
-        }
+        let duration = self.measured.unwrap_or(self.estimate());
+        duration.mul_f64(self.size.duration_factor(slowdown))
+    }
+
+    /// The expected duration if the job must first fill the caches that its last run has found.
+    pub(super) fn cold_duration(&self, slowdown: f64) -> Duration {
+        let duration = self.measured.unwrap_or_default().max(self.estimate());
+        duration.mul_f64(self.size.duration_factor(slowdown))
+    }
+
+    fn estimate(&self) -> Duration {
+        Duration::from_secs(self.seconds.into())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ci::list::job;
+    use crate::ci::results::tests::result_on_day;
+
+    #[test]
+    fn a_pass_on_a_slow_machine_corrects_the_estimate() {
+        let mut job = job("a", JobSize::OneProcessor, 400, String::new());
+        job.learn_duration(&result_on_day("a", JobOutcome::Failed, 1));
+        assert_eq!(job.expected_duration(1.0).as_secs(), 400);
+
+        let mut pass = result_on_day("a", JobOutcome::Passed, 1);
+        pass.slowdown = 2.0;
+        job.learn_duration(&pass);
+        assert_eq!(job.expected_duration(3.0).as_secs(), 150);
+        assert_eq!(job.cold_duration(1.0).as_secs(), 400);
     }
 }

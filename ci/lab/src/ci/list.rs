@@ -5,7 +5,7 @@ use super::job::JobSize::{self, Containers, OneProcessor, Soak, WholeMachine};
 use crate::base::ImageVariant;
 use crate::{scenarios, soak};
 
-/// The jobs that every run completes, the longest first. `ci/test` has installed a server before.
+/// The jobs that every run completes, the longest first. `ci/test` has run `master-dies` before.
 pub(super) const CORE: &[&str] = &[
     "upgrade",       // from the last release
     "maintenance@9", // `cias maintenance`, and the Master is switched by hand
@@ -13,9 +13,9 @@ pub(super) const CORE: &[&str] = &[
     "day-two",       // `cias site apply`, and a further node
     "leave",
     "remove-dead@9",
-    "master-dies",
     "site-power-cut",
     "cluster-forms@9",
+    "one-node", // an installation in QEMU
 ];
 
 /// The checks that follow the core in every run that has time for them.
@@ -27,13 +27,29 @@ pub(super) const AFTER_CORE: &[&str] = &[
     "old-target",
 ];
 
-/// The jobs that a run with a time budget leaves out, because they compile the programs again.
-pub(super) const ONLY_WITHOUT_BUDGET: &[&str] = &["upgrade-first", "demo", "demo@9"];
+/// The jobs that only a release needs.
+pub(super) const RELEASE_JOBS: &[&str] = &[
+    // These compile the programs again.
+    "demo",
+    "demo@9",
+    "readme-install",
+    "tool",
+    "upgrade-first",
+    "upgrade-second",
+    "upgrade-second@9",
+    // These repeat other jobs' faults on an idle machine, to time them.
+    "soak-nodes",
+    "soak-nodes@9",
+    // These repeat `pve9-install` and the tests with failpoints.
+    "pve9-install-bios",
+    "power-cut-disks",
+    "power-cut-identity",
+];
 
 /// The node's program as it is released.
 const NODE_PROGRAM: &str = "target/x86_64-unknown-linux-musl/release/cias-firstboot";
 
-/// Where `ci/test` keeps a node program with failpoints.
+/// Where `ci/jobs` keeps a node program with failpoints.
 const FAILPOINT_PROGRAM: &str = "target/lab/failpoints/cias-firstboot";
 
 /// Runs the ignored black-box tests whose filter follows, from the build that `ci/test` has made.
@@ -44,20 +60,21 @@ const IGNORED_TESTS: &str =
 fn scenario_cost(name: &str) -> (JobSize, u32) {
     match name {
         "package" | "refused" | "not-founder" => (OneProcessor, 30),
-        "busy-disks" | "media" | "nic-loss" | "vendor-label" | "pve9-media" => (OneProcessor, 120),
-        "gateway-on-iso" | "medium-left-in" | "mixed-nics" | "no-network" => (OneProcessor, 240),
+        "busy-disks" | "media" | "vendor-label" | "pve9-media" => (OneProcessor, 120),
+        "gateway-on-iso" | "medium-left-in" | "one-node" => (OneProcessor, 240),
         "power-cut-disks" | "power-cut-identity" => (OneProcessor, 700),
-        "power-cut-install" | "services-one-node" => (OneProcessor, 420),
+        "mixed-nics" | "power-cut-install" | "services-one-node" => (OneProcessor, 420),
         "pve9-install" | "pve9-install-bios" | "pve9-pxe" => (OneProcessor, 600),
-        "attacker" | "multicast-dropped" | "pxe" | "tagged-lan" => (WholeMachine, 350),
+        "pxe" | "tagged-lan" => (WholeMachine, 350),
         "system-volume" | "pve9-system-volume" => (OneProcessor, 450),
         "gateway-crash" => (WholeMachine, 300),
         "manual-setup" | "tool" => (WholeMachine, 640),
-        "gateway" | "late-joiner" | "three-nodes" | "two-sites" => (WholeMachine, 520),
-        // These two form the cluster of `three-nodes` first, unless it is saved.
-        "master-hung" | "services" => (WholeMachine, 900),
+        "gateway" | "late-joiner" => (WholeMachine, 520),
+        "readme-install" | "three-nodes" => (WholeMachine, 1200),
         "health" | "nemesis-networks" | "update" => (Containers, 800),
-        "guides" | "guides-removal" | "two-networks" | "upgrade-first" => (Containers, 600),
+        "guides" | "guides-removal" | "two-networks" | "upgrade-first" | "upgrade-second" => {
+            (Containers, 600)
+        }
         "day-two"
         | "doctor"
         | "maintenance"
@@ -73,18 +90,20 @@ fn scenario_cost(name: &str) -> (JobSize, u32) {
         | "restores"
         | "founder-reinstalled"
         | "no-data-disk"
+        | "two-sites"
         | "mini-pcs"
         | "upgrade" => (Containers, 400),
         _ => (Containers, 220),
     }
 }
 
-fn job(name: &str, size: JobSize, seconds: u32, command: String) -> CiJob {
+pub(super) fn job(name: &str, size: JobSize, seconds: u32, command: String) -> CiJob {
     CiJob {
         name: name.to_owned(),
         command,
         size,
         seconds,
+        measured: None,
         is_core: CORE.contains(&name),
     }
 }
@@ -99,7 +118,7 @@ fn on_pve9(original: &CiJob) -> CiJob {
     let size = match original.name.as_str() {
         // A Master of 0.2.0 keeps its role only if systemd restarts its election daemon within a
         // lease, which needs a free processor.
-        "upgrade" => WholeMachine,
+        "upgrade-second" => WholeMachine,
         _ => original.size,
     };
     job(
@@ -115,6 +134,7 @@ fn scenario_job(name: &str) -> CiJob {
     let command = match name {
         "leave-cut" | "rebuild-cut" => format!("{test} --unpacked {FAILPOINT_PROGRAM}"),
         "upgrade-first" => format!("ci/earlier ca2d6a9 target/lab/first-release && {test}"),
+        "upgrade-second" => format!("ci/earlier c5087539 target/lab/second-release && {test}"),
         // The test of TLS needs the image that the scenario makes. It runs in `firstboot`.
         "gateway" => format!(
             "{test} && CIAS_GATEWAY_SYSTEM=../target/lab/run/with-services/gateway-image/system \
@@ -126,10 +146,9 @@ fn scenario_job(name: &str) -> CiJob {
     job(name, size, seconds, command)
 }
 
-/// All scenarios but `one-node`, which `ci/test` runs itself.
 fn scenario_jobs() -> Vec<CiJob> {
     let mut jobs = Vec::new();
-    for scenario in scenarios::all().filter(|scenario| scenario.name != "one-node") {
+    for scenario in scenarios::all() {
         let job = scenario_job(scenario.name);
         let runs_on_pve9 = scenarios::on_pve9().any(|other| other.name == scenario.name);
         if runs_on_pve9 && scenario.image != ImageVariant::Pve9 {
@@ -208,7 +227,7 @@ mod tests {
         let jobs = all_jobs();
         let names: BTreeSet<&str> = jobs.iter().map(|job| job.name.as_str()).collect();
         assert_eq!(names.len(), jobs.len());
-        for name in CORE.iter().chain(AFTER_CORE).chain(ONLY_WITHOUT_BUDGET) {
+        for name in CORE.iter().chain(AFTER_CORE).chain(RELEASE_JOBS) {
             assert!(names.contains(name), "{name}");
         }
     }
@@ -217,11 +236,7 @@ mod tests {
     fn no_emulated_server_is_planned_as_a_container() {
         for scenario in scenarios::QEMU_SCENARIOS {
             let (size, _) = scenario_cost(scenario.name);
-            assert!(
-                size != Containers || scenario.name == "one-node",
-                "add {} to scenario_cost",
-                scenario.name
-            );
+            assert!(size != Containers, "add {} to scenario_cost", scenario.name);
         }
     }
 }

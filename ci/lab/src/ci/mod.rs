@@ -4,7 +4,9 @@
 mod job;
 mod list;
 mod process;
+mod report;
 mod results;
+mod revision;
 mod schedule;
 
 use std::path::{Path, PathBuf};
@@ -16,8 +18,8 @@ use cias_host::outcome::ErrorClass;
 
 use self::job::CiJob;
 use self::process::JobProcess;
-use self::results::RunResults;
-use crate::cache;
+use self::results::{JobHistory, JobOutcome, JobResult};
+use self::revision::Revision;
 use crate::harness::install_run::PHASES_FILE;
 use crate::phases::PhaseTimes;
 
@@ -27,9 +29,8 @@ const REFERENCE_INSTALL_TIME: Duration = Duration::from_mins(2);
 /// At most one job starts in this time, because a cluster is busiest while it boots.
 const START_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Prints all that the results of a run depend on: the committed files, and the changes to them.
-const PRINT_SOURCE_STATE: &str = "git rev-parse HEAD^{tree} && git diff --binary HEAD \
-    && git ls-files -z --others --exclude-standard | xargs -0r sha256sum";
+/// The results that come with the repository, from which a new machine starts.
+const SHARED_RESULTS: &str = "ci/results.jsonl";
 
 /// What to run.
 #[derive(Debug, clap::Args)]
@@ -39,16 +40,22 @@ pub struct CiOptions {
     /// The time budget, which only the core may exceed; by default every job runs
     #[arg(long)]
     seconds: Option<u64>,
-    /// Leave out the jobs that have passed with the same sources
+    /// Leave out the jobs that have passed with the same sources; documents do not count
     #[arg(long)]
     resume: bool,
-    /// The turn of the rotation; by default the number of commits
+    /// Leave out the jobs that have passed at this commit or a later one
+    #[arg(long, value_name = "COMMIT")]
+    since: Option<String>,
+    /// Leave out the jobs that only a release needs, as a time budget does
     #[arg(long)]
-    turn: Option<usize>,
+    no_release_jobs: bool,
+    /// Take over the newer results in another machine's results.jsonl
+    #[arg(long, value_name = "FILE")]
+    import: Vec<PathBuf>,
     /// How many times slower than a quick machine this one is; by default it is measured
     #[arg(long)]
     slower: Option<f64>,
-    /// Only print the jobs, in their order
+    /// Only print the jobs in their order, with their last results
     #[arg(long)]
     list: bool,
 }
@@ -57,17 +64,24 @@ pub struct CiOptions {
 pub fn run(options: &CiOptions, work: &Path) -> Result<()> {
     let start = Instant::now();
     let budget = options.seconds.map_or(Duration::MAX, Duration::from_secs);
-    let mut waiting = select_jobs(options)?;
+    let directory = work.join("jobs");
+    std::fs::create_dir_all(&directory)
+        .with_context(|| format!("making {}", directory.display()))?;
+    let history_file = work.join("results.jsonl");
+    let mut history = open_history(&history_file, &options.import)?;
+    let revision = Revision::of(Path::new("."))?;
+
+    let mut waiting = select_jobs(options, &history)?;
+    let mut results = valid_passes(options, &waiting, &history, &revision)?;
+    waiting.retain(|job| !results.iter().any(|result| result.name == job.name));
     if options.list {
-        for job in waiting {
-            println!("{:32} {}", job.name, job.command);
-        }
+        println!("{}", report::job_list(&waiting, &history));
+        let (_, duration) = schedule::simulate(waiting, 1.0, budget);
+        let minutes = duration.as_secs() / 60;
+        println!("a quick machine needs about {minutes} minutes for this run");
         return Ok(());
     }
 
-    let directory = work.join("jobs");
-    let mut results = open_results(&directory, options.resume)?;
-    waiting.retain(|job| !results.has(&job.name));
     let slowdown = options.slower.map_or_else(prepare_and_measure, Ok)?;
     eprintln!("lab: this machine takes {slowdown:.1} times as long as a quick one");
     eprintln!("lab: the jobs' logs are in {}", directory.display());
@@ -76,7 +90,7 @@ pub fn run(options: &CiOptions, work: &Path) -> Result<()> {
     let mut failure_logs = Vec::new();
     loop {
         for mut process in std::mem::take(&mut running) {
-            let Some(result) = process.poll()? else {
+            let Some(result) = process.poll(&revision)? else {
                 running.push(process);
                 continue;
             };
@@ -85,11 +99,13 @@ pub fn run(options: &CiOptions, work: &Path) -> Result<()> {
             if result.outcome.is_failure() {
                 failure_logs.push(process.end_of_log()?);
             }
-            results.add(result)?;
+            history.add(result.clone());
+            history.save(&history_file)?;
+            results.push(result);
         }
 
         let left = budget.saturating_sub(start.elapsed());
-        let occupied: Vec<_> = running.iter().map(|job| job.occupancy(slowdown)).collect();
+        let occupied: Vec<_> = running.iter().map(JobProcess::occupancy).collect();
         if let Some(index) = schedule::next_job(&waiting, &occupied, left, slowdown) {
             let job = waiting.remove(index);
             eprintln!(
@@ -109,24 +125,33 @@ pub fn run(options: &CiOptions, work: &Path) -> Result<()> {
         eprintln!("{log}");
     }
     let not_started: Vec<&str> = waiting.iter().map(|job| job.name.as_str()).collect();
-    println!("{}", results.summary(&not_started));
-    let failed = results.failed();
+    println!("{}", report::run_summary(&results, &not_started));
+    results.retain(|result| result.outcome.is_failure());
+    let failed: Vec<String> = results.into_iter().map(|result| result.name).collect();
     ensure!(failed.is_empty(), "failed: {}", failed.join(", "));
     Ok(())
 }
 
-fn select_jobs(options: &CiOptions) -> Result<Vec<CiJob>> {
+fn select_jobs(options: &CiOptions, history: &JobHistory) -> Result<Vec<CiJob>> {
     let mut all = list::all_jobs();
-    if options.jobs.is_empty() {
-        if options.seconds.is_some() {
-            all.retain(|job| !list::ONLY_WITHOUT_BUDGET.contains(&job.name.as_str()));
+    for job in &mut all {
+        if let Some(result) = history.last_result(&job.name) {
+            job.learn_duration(result);
         }
-        let turn = match options.turn {
-            Some(turn) => turn,
-            None => shell_output("git rev-list --count HEAD")?.trim().parse()?,
-        };
-        eprintln!("lab: this is turn {turn} of the rotation");
-        return Ok(schedule::order(all, turn));
+    }
+
+    if options.jobs.is_empty() {
+        if options.seconds.is_some() || options.no_release_jobs {
+            all.retain(|job| !list::RELEASE_JOBS.contains(&job.name.as_str()));
+            eprintln!("lab: left for a release: {}", list::RELEASE_JOBS.join(", "));
+        }
+        if options.seconds.is_some() {
+            let seed = revision::commit_date(Path::new("."))?;
+            schedule::sort_for_budget(&mut all, history, &seed);
+        } else {
+            schedule::sort_for_full_run(&mut all, history);
+        }
+        return Ok(all);
     }
 
     let mut selected = Vec::new();
@@ -140,16 +165,42 @@ fn select_jobs(options: &CiOptions) -> Result<Vec<CiJob>> {
     Ok(selected)
 }
 
-/// A run that can be resumed has a file of its own for each state of the sources.
-fn open_results(directory: &Path, resume: bool) -> Result<RunResults> {
-    std::fs::create_dir_all(directory)
-        .with_context(|| format!("making {}", directory.display()))?;
-    if !resume {
-        return Ok(RunResults::new(directory.join("results.json")));
+/// Adds the repository's results and the `imports` to this machine's in `file`.
+fn open_history(file: &Path, imports: &[PathBuf]) -> Result<JobHistory> {
+    let mut history = JobHistory::default();
+    history.merge_file(Path::new(SHARED_RESULTS))?;
+    for import in imports {
+        ensure!(
+            import.exists(),
+            "--import: {} does not exist",
+            import.display()
+        );
+        history.merge_file(import)?;
     }
+    history.save(file)?;
+    Ok(history)
+}
 
-    let key = cache::key(&[shell_output(PRINT_SOURCE_STATE)?.as_bytes()]);
-    RunResults::resume(directory.join(format!("results-{key}.json")))
+/// The earlier passes of `jobs` that `--resume` or `--since` accepts.
+fn valid_passes(
+    options: &CiOptions,
+    jobs: &[CiJob],
+    history: &JobHistory,
+    current: &Revision,
+) -> Result<Vec<JobResult>> {
+    let commits = match &options.since {
+        Some(first) => revision::commits_since(Path::new("."), first)?,
+        None => Vec::new(),
+    };
+    let is_accepted = |tested: &Revision| {
+        (options.resume && tested.sources == current.sources) || commits.contains(&tested.commit)
+    };
+
+    let passes = jobs
+        .iter()
+        .filter_map(|job| history.last_result(&job.name))
+        .filter(|result| result.outcome == JobOutcome::Passed && is_accepted(&result.revision));
+    Ok(passes.cloned().collect())
 }
 
 /// Installs the emulated server that many scenarios begin with, and meanwhile makes the containers'

@@ -9,7 +9,9 @@ use anyhow::{Context, Result};
 
 use super::job::CiJob;
 use super::results::{JobOutcome, JobResult};
+use super::revision::Revision;
 use super::schedule::Occupancy;
+use crate::backends::cgroup::ControlGroup;
 
 /// How long a job may run past the end of the budget.
 const OVERRUN_GRACE: Duration = Duration::from_mins(5);
@@ -23,9 +25,12 @@ const TIMED_OUT: i32 = 124;
 /// How much of a failed job's log is shown.
 const SHOWN_LINES: usize = 220;
 
+/// Joins the control group `$0`, and runs the other arguments.
+const RUN_IN_GROUP: &str = "echo $$ >\"$0/cgroup.procs\" && exec \"$@\"";
+
 /// When a job is stopped, and what that means.
 fn time_limit(job: &CiJob, slowdown: f64, left: Duration) -> (Duration, JobOutcome) {
-    let until_hung = job.expected_duration(slowdown) * HANG_FACTOR;
+    let until_hung = job.cold_duration(slowdown) * HANG_FACTOR;
     if job.is_core || until_hung <= left {
         (until_hung + OVERRUN_GRACE, JobOutcome::Hung)
     } else {
@@ -37,6 +42,9 @@ fn time_limit(job: &CiJob, slowdown: f64, left: Duration) -> (Duration, JobOutco
 pub(super) struct JobProcess {
     job: CiJob,
     child: Child,
+    /// Counts the processor time, also of servers that are killed and never waited for.
+    control_group: ControlGroup,
+    slowdown: f64,
     log: PathBuf,
     started_at: Instant,
     outcome_at_limit: JobOutcome,
@@ -55,8 +63,17 @@ impl JobProcess {
         let output = File::create(&log).with_context(|| format!("writing {}", log.display()))?;
         let (limit, outcome_at_limit) = time_limit(&job, slowdown, left);
 
-        let child = Command::new("setpriv")
-            .args(["--pdeathsig", "TERM", "timeout", "--kill-after=10"])
+        let control_group = ControlGroup::new()?;
+        let child = Command::new("sh")
+            .args(["-c", RUN_IN_GROUP])
+            .arg(control_group.directory())
+            .args([
+                "setpriv",
+                "--pdeathsig",
+                "TERM",
+                "timeout",
+                "--kill-after=10",
+            ])
             .arg(limit.as_secs().to_string())
             .args(["bash", "-xc", &job.command])
             .env("LAB", super::lab_program()?)
@@ -71,14 +88,16 @@ impl JobProcess {
         Ok(Self {
             job,
             child,
+            control_group,
+            slowdown,
             log,
             started_at: Instant::now(),
             outcome_at_limit,
         })
     }
 
-    pub(super) fn occupancy(&self, slowdown: f64) -> Occupancy {
-        let expected = self.job.expected_duration(slowdown);
+    pub(super) fn occupancy(&self) -> Occupancy {
+        let expected = self.job.expected_duration(self.slowdown);
         Occupancy {
             size: self.job.size,
             remaining: expected.saturating_sub(self.started_at.elapsed()),
@@ -86,7 +105,7 @@ impl JobProcess {
     }
 
     /// How the job has ended; `None` while it runs.
-    pub(super) fn poll(&mut self) -> Result<Option<JobResult>> {
+    pub(super) fn poll(&mut self, revision: &Revision) -> Result<Option<JobResult>> {
         let Some(status) = self.child.try_wait()? else {
             return Ok(None);
         };
@@ -99,7 +118,11 @@ impl JobProcess {
         Ok(Some(JobResult {
             name: self.job.name.clone(),
             outcome,
-            seconds: self.started_at.elapsed().as_secs(),
+            revision: revision.clone(),
+            ended_at: cias_host::clock::unix_now(),
+            seconds: self.started_at.elapsed().as_secs().try_into()?,
+            cpu_seconds: self.control_group.cpu_time()?.as_secs().try_into()?,
+            slowdown: (self.slowdown * 100.0).round() / 100.0,
         }))
     }
 
@@ -131,6 +154,7 @@ mod tests {
             command: command.to_owned(),
             size: JobSize::OneProcessor,
             seconds: 60,
+            measured: None,
             is_core,
         }
     }
@@ -150,7 +174,20 @@ mod tests {
     }
 
     #[test]
+    fn the_processor_time_of_an_orphan_is_counted() {
+        cias_host::needs_root!();
+        let directory = tempfile::tempdir().unwrap();
+        let job = job("(ulimit -t 2; sh -c 'while :; do :; done' &) | cat", false);
+        let mut process = JobProcess::start(job, directory.path(), 1.0, Duration::MAX).unwrap();
+        let result = wait::until(Duration::from_mins(5), || {
+            process.poll(&Revision::default())
+        });
+        assert!(result.unwrap().unwrap().cpu_seconds >= 1);
+    }
+
+    #[test]
     fn the_outcome_and_the_end_of_the_log_are_reported() {
+        cias_host::needs_root!();
         let directory = tempfile::tempdir().unwrap();
         for (command, outcome) in [
             ("seq 400", JobOutcome::Passed),
@@ -160,7 +197,9 @@ mod tests {
             let mut process =
                 JobProcess::start(job(command, false), directory.path(), 1.0, Duration::MAX)
                     .unwrap();
-            let result = wait::until(Duration::from_mins(1), || process.poll());
+            let result = wait::until(Duration::from_mins(1), || {
+                process.poll(&Revision::default())
+            });
             assert_eq!(result.unwrap().unwrap().outcome, outcome);
 
             let end = process.end_of_log().unwrap();

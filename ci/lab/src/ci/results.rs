@@ -1,14 +1,19 @@
-//! How the jobs have ended: the file from which a run resumes, and the table.
+//! The last result of each job, in a file with one line of JSON for each.
 
-use std::fmt::Write;
+use std::collections::BTreeMap;
 use std::io::ErrorKind;
-use std::path::PathBuf;
+use std::path::Path;
 
 use anyhow::{Context, Result};
+use cias_host::files;
 use serde::{Deserialize, Serialize};
+
+use super::revision::Revision;
+use crate::cache;
 
 /// How a job ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
 pub(super) enum JobOutcome {
     Passed,
     /// Passed at its second attempt.
@@ -20,7 +25,7 @@ pub(super) enum JobOutcome {
 }
 
 impl JobOutcome {
-    fn is_pass(self) -> bool {
+    pub(super) fn is_pass(self) -> bool {
         matches!(self, Self::Passed | Self::Flaky)
     }
 
@@ -39,109 +44,120 @@ impl JobOutcome {
     }
 }
 
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct JobResult {
     pub(super) name: String,
     pub(super) outcome: JobOutcome,
-    pub(super) seconds: u64,
+    #[serde(flatten)]
+    pub(super) revision: Revision,
+    /// When the job ended, in seconds since 1970.
+    pub(super) ended_at: u64,
+    pub(super) seconds: u32,
+    /// The processor time of all the job's processes, those of its servers included.
+    pub(super) cpu_seconds: u32,
+    /// How many times slower than a quick one the machine was.
+    pub(super) slowdown: f64,
 }
 
-/// The results of a run, which are saved after each job.
-pub(super) struct RunResults {
-    file: PathBuf,
-    jobs: Vec<JobResult>,
-}
+/// The last result of each job that has one.
+#[derive(Debug, Default)]
+pub(super) struct JobHistory(BTreeMap<String, JobResult>);
 
-impl RunResults {
-    pub(super) fn new(file: PathBuf) -> Self {
-        Self {
-            file,
-            jobs: Vec::new(),
+impl JobHistory {
+    pub(super) fn last_result(&self, job: &str) -> Option<&JobResult> {
+        self.0.get(job)
+    }
+
+    /// Keeps `result`, unless the job has a newer one or was only stopped by the budget.
+    pub(super) fn add(&mut self, result: JobResult) {
+        let last = self.last_result(&result.name);
+        let has_newer = last.is_some_and(|last| last.ended_at > result.ended_at);
+        if !has_newer && result.outcome != JobOutcome::OutOfTime {
+            self.0.insert(result.name.clone(), result);
         }
     }
 
-    /// Begins with the jobs that have passed at their first attempt according to `file`.
-    pub(super) fn resume(file: PathBuf) -> Result<Self> {
-        let reading = || format!("reading {}; delete it to start again", file.display());
-        let mut jobs: Vec<JobResult> = match std::fs::read(&file) {
-            Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
-            read => serde_json::from_slice(&read.with_context(reading)?).with_context(reading)?,
+    /// Adds the results in `file`, if that exists.
+    pub(super) fn merge_file(&mut self, file: &Path) -> Result<()> {
+        let text = match std::fs::read_to_string(file) {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
+            read => read.with_context(|| format!("reading {}", file.display()))?,
         };
-        jobs.retain(|job| job.outcome == JobOutcome::Passed);
-        Ok(Self { file, jobs })
-    }
-
-    pub(super) fn has(&self, name: &str) -> bool {
-        self.jobs.iter().any(|job| job.name == name)
-    }
-
-    pub(super) fn add(&mut self, result: JobResult) -> Result<()> {
-        self.jobs.push(result);
-        self.jobs.sort_by(|one, other| one.name.cmp(&other.name));
-
-        let part = self.file.with_extension("part");
-        std::fs::write(&part, serde_json::to_vec(&self.jobs)?)
-            .and_then(|()| std::fs::rename(&part, &self.file))
-            .with_context(|| format!("writing {}", self.file.display()))
-    }
-
-    pub(super) fn failed(&self) -> Vec<&str> {
-        let failed = self.jobs.iter().filter(|job| job.outcome.is_failure());
-        failed.map(|job| job.name.as_str()).collect()
-    }
-
-    /// The table, the jobs that were `not_started`, and a last line with the counts.
-    pub(super) fn summary(&self, not_started: &[&str]) -> String {
-        let mut text = format!("{:32} {:12} seconds\n", "job", "result");
-        for job in &self.jobs {
-            let label = job.outcome.label();
-            let _ = writeln!(text, "{:32} {label:12} {:7}", job.name, job.seconds);
+        for result in serde_json::Deserializer::from_str(&text).into_iter() {
+            self.add(result.with_context(|| {
+                format!("{} has a damaged line: delete that line", file.display())
+            })?);
         }
-        if !not_started.is_empty() {
-            let _ = writeln!(text, "not run for lack of time: {}", not_started.join(", "));
-        }
+        Ok(())
+    }
 
-        let passed = self.jobs.iter().filter(|job| job.outcome.is_pass()).count();
-        let failed = self.failed().len();
-        let skipped = not_started.len() + self.jobs.len() - passed - failed;
-        format!("{text}{passed} passed, {failed} failed, {skipped} skipped")
+    /// Writes all results to `file`, and keeps those that another run has put there meanwhile.
+    pub(super) fn save(&mut self, file: &Path) -> Result<()> {
+        let _lock = cache::lock(file)?;
+        self.merge_file(file)?;
+
+        let mut text = String::new();
+        for result in self.0.values() {
+            text += &serde_json::to_string(result)?;
+            text.push('\n');
+        }
+        files::write(file, text, 0o644)?;
+        Ok(())
     }
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
+    use super::JobOutcome::{Failed, OutOfTime, Passed};
     use super::*;
+    use crate::ci::schedule::SECONDS_PER_DAY;
+
+    pub(in crate::ci) fn result_on_day(name: &str, outcome: JobOutcome, day: u64) -> JobResult {
+        JobResult {
+            name: name.to_owned(),
+            outcome,
+            revision: Revision::default(),
+            ended_at: day * SECONDS_PER_DAY,
+            seconds: 100,
+            cpu_seconds: 30,
+            slowdown: 1.0,
+        }
+    }
 
     #[test]
-    fn every_job_is_counted_and_only_passes_survive_an_interruption() {
+    fn the_results_of_two_machines_merge_into_the_newest_of_each_job() {
         let directory = tempfile::tempdir().unwrap();
-        let file = directory.path().join("results.json");
-        let mut results = RunResults::resume(file.clone()).unwrap();
-        for (name, outcome) in [
-            ("a", JobOutcome::Passed),
-            ("b", JobOutcome::Failed),
-            ("c", JobOutcome::Hung),
-            ("d", JobOutcome::OutOfTime),
+        let file = directory.path().join("results.jsonl");
+        for machine in [
+            [("a", Passed, 1), ("b", Passed, 3), ("c", Passed, 1)],
+            [("a", Failed, 2), ("b", Failed, 2), ("c", OutOfTime, 2)],
         ] {
-            let name = name.to_owned();
-            results
-                .add(JobResult {
-                    name,
-                    outcome,
-                    seconds: 1,
-                })
-                .unwrap();
+            let mut history = JobHistory::default();
+            for (name, outcome, day) in machine {
+                history.add(result_on_day(name, outcome, day));
+            }
+            history.save(&file).unwrap();
         }
 
-        assert_eq!(results.failed(), ["b", "c"]);
-        let summary = results.summary(&["e", "f"]);
-        assert!(
-            summary.ends_with("time: e, f\n1 passed, 2 failed, 3 skipped"),
-            "{summary}"
-        );
+        let mut history = JobHistory::default();
+        history.merge_file(&file).unwrap();
+        for (name, outcome, day) in [("a", Failed, 2), ("b", Passed, 3), ("c", Passed, 1)] {
+            let wanted = result_on_day(name, outcome, day);
+            assert_eq!(history.last_result(name), Some(&wanted));
+        }
+    }
 
-        let resumed = RunResults::resume(file).unwrap();
-        let known = ["a", "b", "c", "d"].map(|name| resumed.has(name));
-        assert_eq!(known, [true, false, false, false]);
+    #[test]
+    fn a_damaged_file_is_named_and_not_overwritten() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("results.jsonl");
+        std::fs::write(&file, "\n=======\n").unwrap();
+
+        let error = format!("{:#}", JobHistory::default().save(&file).unwrap_err());
+        assert!(
+            error.contains("results.jsonl") && error.contains("line 2"),
+            "{error}"
+        );
+        assert_eq!(std::fs::read_to_string(file).unwrap(), "\n=======\n");
     }
 }

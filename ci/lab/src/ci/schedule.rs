@@ -1,42 +1,66 @@
 //! Puts the jobs in order, and chooses the next by the free processors and the time left. Pure.
 
+use std::cmp::Reverse;
 use std::time::Duration;
 
 use super::job::{CiJob, JobSize, MACHINE_CAPACITY};
 use super::list::{AFTER_CORE, CORE};
+use super::results::{JobHistory, JobOutcome};
+use crate::cache;
 
-/// The groups of the rotation, and how many jobs of each a round has. Containers show the most for
-/// their cost. The long job comes first, because it would not fit later.
-const ROUND: [(&[JobSize], usize); 3] = [
-    (&[JobSize::WholeMachine, JobSize::OneProcessor], 1),
-    (&[JobSize::Soak], 4),
-    (&[JobSize::Containers], 16),
-];
+pub(super) const SECONDS_PER_DAY: u64 = 86_400;
 
-/// The order of a run: the core and its checks, and then the rounds. In each group, every `turn`
-/// begins one job further than the turn before, so each job comes first in its time.
-pub(super) fn order(mut jobs: Vec<CiJob>, turn: usize) -> Vec<CiJob> {
-    let mut ordered = Vec::new();
-    for name in CORE.iter().chain(AFTER_CORE) {
-        ordered.extend(jobs.extract_if(.., |job| job.name == *name));
-    }
+/// Why a job is due, the most urgent reason first.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Urgency {
+    Failed,
+    NeverRun,
+    /// The time of the last pass, in seconds since 1970.
+    PassedAt(u64),
+}
 
-    let mut groups = Vec::new();
-    for (sizes, quota) in ROUND {
-        let mut group: Vec<CiJob> = jobs
-            .extract_if(.., |job| sizes.contains(&job.size))
-            .collect();
-        let first = turn.checked_rem(group.len()).unwrap_or(0);
-        group.rotate_left(first);
-        groups.push((group, quota));
-    }
-
-    while groups.iter().any(|(group, _)| !group.is_empty()) {
-        for (group, quota) in &mut groups {
-            ordered.extend(group.drain(..group.len().min(*quota)));
+impl Urgency {
+    fn of(job: &CiJob, history: &JobHistory) -> Self {
+        match history.last_result(&job.name) {
+            None => Self::NeverRun,
+            Some(last) if last.outcome == JobOutcome::Passed => Self::PassedAt(last.ended_at),
+            Some(_) => Self::Failed,
         }
     }
-    ordered
+
+    /// Makes the passes of one period of so many seconds equal.
+    fn rounded_to(self, period: u64) -> Self {
+        match self {
+            Self::PassedAt(time) => Self::PassedAt(time - time % period),
+            other => other,
+        }
+    }
+}
+
+/// The core and its checks come first, then the jobs that have failed, then those that have waited
+/// longest. `seed` shuffles the jobs of one day, because a machine that keeps no results would
+/// otherwise always run the same ones.
+pub(super) fn sort_for_budget(jobs: &mut [CiJob], history: &JobHistory, seed: &str) {
+    jobs.sort_by_cached_key(|job| {
+        let fixed_position = CORE
+            .iter()
+            .chain(AFTER_CORE)
+            .position(|name| *name == job.name);
+        (
+            fixed_position.unwrap_or(usize::MAX),
+            Urgency::of(job, history).rounded_to(SECONDS_PER_DAY),
+            cache::key(&[seed.as_bytes(), job.name.as_bytes()]),
+        )
+    });
+}
+
+/// The jobs that have failed come first, then those that have waited longest. The jobs of one hour
+/// are grouped by size, because processors idle while a large job waits for small ones to end.
+pub(super) fn sort_for_full_run(jobs: &mut [CiJob], history: &JobHistory) {
+    jobs.sort_by_key(|job| {
+        let urgency = Urgency::of(job, history).rounded_to(3600);
+        (urgency, job.size, Reverse(job.expected_duration(1.0)))
+    });
 }
 
 /// The part of the machine that a running job takes.
@@ -78,26 +102,48 @@ pub(super) fn next_job(
     })
 }
 
+/// Simulates a run with the expected times: which jobs run, and when the last one ends.
+pub(super) fn simulate(
+    mut waiting: Vec<CiJob>,
+    slowdown: f64,
+    budget: Duration,
+) -> (Vec<String>, Duration) {
+    let mut now = Duration::ZERO;
+    let mut running = Vec::new();
+    let mut started = Vec::new();
+    loop {
+        let left = budget.saturating_sub(now);
+        while let Some(index) = next_job(&waiting, &running, left, slowdown) {
+            let job = waiting.remove(index);
+            running.push(Occupancy {
+                size: job.size,
+                remaining: job.expected_duration(slowdown),
+            });
+            started.push(job.name);
+        }
+
+        let Some(step) = running.iter().map(|job| job.remaining).min() else {
+            return (started, now);
+        };
+        now += step;
+        for job in &mut running {
+            job.remaining -= step;
+        }
+        running.retain(|job| !job.remaining.is_zero());
+    }
+}
+
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
-
     use super::JobSize::{Containers, OneProcessor, WholeMachine};
     use super::*;
-    use crate::ci::list::all_jobs;
+    use crate::ci::list::{all_jobs, job};
+    use crate::ci::results::tests::result_on_day;
 
     #[test]
     fn the_first_job_with_enough_time_and_processors_comes_next() {
-        let waiting =
-            [(OneProcessor, 100), (WholeMachine, 50), (Containers, 10)].map(|(size, seconds)| {
-                CiJob {
-                    name: String::new(),
-                    command: String::new(),
-                    size,
-                    seconds,
-                    is_core: false,
-                }
-            });
+        let waiting = [(OneProcessor, 100), (WholeMachine, 50), (Containers, 10)]
+            .map(|(size, seconds)| job("", size, seconds, String::new()));
         let busy = |count, seconds| {
             let remaining = Duration::from_secs(seconds);
             let size = OneProcessor;
@@ -118,58 +164,65 @@ mod tests {
         }
     }
 
-    /// Simulates a run with the expected times: which jobs run, and when the last one ends.
-    fn simulate(turn: usize, slowdown: f64, budget: Duration) -> (Vec<String>, Duration) {
-        let mut now = Duration::ZERO;
-        let mut waiting = order(all_jobs(), turn);
-        let mut running = Vec::new();
-        let mut started = Vec::new();
-        loop {
-            let left = budget.saturating_sub(now);
-            while let Some(index) = next_job(&waiting, &running, left, slowdown) {
-                let job = waiting.remove(index);
-                running.push(Occupancy {
-                    size: job.size,
-                    remaining: job.expected_duration(slowdown),
-                });
-                started.push(job.name);
-            }
-
-            let Some(step) = running.iter().map(|job| job.remaining).min() else {
-                return (started, now);
-            };
-            now += step;
-            for job in &mut running {
-                job.remaining -= step;
-            }
-            running.retain(|job| !job.remaining.is_zero());
-        }
+    fn budget_order(history: &JobHistory, seed: &str) -> Vec<CiJob> {
+        let mut jobs = all_jobs();
+        sort_for_budget(&mut jobs, history, seed);
+        jobs
     }
 
     #[test]
     fn the_core_runs_without_any_budget() {
-        assert_eq!(simulate(7, 3.0, Duration::ZERO).0, CORE);
+        let jobs = budget_order(&JobHistory::default(), "");
+        assert_eq!(simulate(jobs, 3.0, Duration::ZERO).0, CORE);
     }
 
     #[test]
     fn a_full_run_has_every_job_once() {
-        assert_eq!(simulate(7, 1.0, Duration::MAX).0.len(), all_jobs().len());
+        assert_eq!(
+            simulate(all_jobs(), 1.0, Duration::MAX).0.len(),
+            all_jobs().len()
+        );
     }
 
     #[test]
-    fn the_rotation_keeps_the_budget_and_reaches_every_job() {
-        let budget = Duration::from_mins(45);
-        let mut never_run: BTreeSet<String> = all_jobs().into_iter().map(|job| job.name).collect();
-        // One full rotation of the largest group.
-        let turns = all_jobs()
-            .iter()
-            .filter(|job| job.size == Containers && !job.is_core)
-            .count();
-        for turn in 0..turns {
-            let (started, end) = simulate(turn, 1.0, budget);
-            assert!(end <= budget, "turn {turn} took {end:?}");
-            never_run.retain(|name| !started.contains(name));
+    fn failed_jobs_come_first_and_then_the_oldest() {
+        let mut history = JobHistory::default();
+        history.add(result_on_day("recent", JobOutcome::Passed, 2));
+        history.add(result_on_day("old", JobOutcome::Passed, 1));
+        history.add(result_on_day("failed", JobOutcome::Failed, 3));
+        let mut full =
+            ["recent", "old", "new", "failed"].map(|name| job(name, Containers, 1, String::new()));
+        let mut limited = full.clone();
+
+        sort_for_full_run(&mut full, &history);
+        sort_for_budget(&mut limited, &history, "");
+        for jobs in [full, limited] {
+            assert_eq!(jobs.map(|job| job.name), ["failed", "new", "old", "recent"]);
         }
-        assert_eq!(never_run, BTreeSet::new());
+    }
+
+    #[test]
+    fn a_machine_without_results_runs_other_jobs_on_another_day() {
+        let history = JobHistory::default();
+        assert_ne!(
+            budget_order(&history, "2027-01-01"),
+            budget_order(&history, "2027-01-02")
+        );
+    }
+
+    #[test]
+    fn successive_runs_keep_the_budget_and_reach_every_job() {
+        let budget = Duration::from_mins(55);
+        let mut history = JobHistory::default();
+        for day in 0..20 {
+            let (started, end) = simulate(budget_order(&history, ""), 1.0, budget);
+            assert!(end <= budget, "day {day} took {end:?}");
+            for name in started {
+                history.add(result_on_day(&name, JobOutcome::Passed, day));
+            }
+        }
+        for job in all_jobs() {
+            assert!(history.last_result(&job.name).is_some(), "{}", job.name);
+        }
     }
 }

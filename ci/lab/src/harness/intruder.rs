@@ -8,9 +8,7 @@ use cias_host::files;
 use cias_host::runner::{Command, HostRunner, Output, Runner};
 use toml_edit::DocumentMut;
 
-use super::fleet::Fleet;
-use super::install_run;
-use crate::context::Lab;
+use super::ssh_node::SshNode;
 use crate::site::LabSite;
 
 /// The enrolment port of the lab's site.
@@ -30,12 +28,12 @@ pub(crate) struct IntruderKeys {
 
 impl IntruderKeys {
     /// Takes the join key from the lab's site, and makes another.
-    pub(crate) fn make(lab: &Lab, directory: &Path) -> Result<Self> {
+    pub(crate) fn make(site: &LabSite, directory: &Path) -> Result<Self> {
         let keys = Self {
             join: directory.join("join-key"),
             wrong: directory.join("wrong-key"),
         };
-        files::write(&keys.join, join_key(lab)?, 0o600)?;
+        files::write(&keys.join, join_key(site)?, 0o600)?;
         for old in [keys.wrong.clone(), directory.join("wrong-key.pub")] {
             files::remove(&old)?;
         }
@@ -48,10 +46,10 @@ impl IntruderKeys {
 }
 
 /// The private key that nodes of the lab's site join with, in PEM form.
-pub(crate) fn join_key(lab: &Lab) -> Result<String> {
-    let file = LabSite::in_directory(&install_run::ensure_installation(lab)?).file;
+pub(crate) fn join_key(site: &LabSite) -> Result<String> {
+    let file = &site.file;
     let text =
-        std::fs::read_to_string(&file).with_context(|| format!("reading {}", file.display()))?;
+        std::fs::read_to_string(file).with_context(|| format!("reading {}", file.display()))?;
     let document: DocumentMut = text.parse().context("parsing the lab's site")?;
     let key = document["site"]["secrets"]["join_key"]
         .as_str()
@@ -59,20 +57,20 @@ pub(crate) fn join_key(lab: &Lab) -> Result<String> {
     Ok(key.to_owned())
 }
 
-/// Tries everything at the enrolment's port at `address`, and the join key at port 22; all of it
+/// Tries everything at the enrolment's port of `node`, and the join key at port 22; all of it
 /// must fail.
-pub(crate) fn assert_kept_out(fleet: &Fleet, keys: &IntruderKeys, address: &str) -> Result<()> {
+pub(crate) fn assert_kept_out(node: SshNode, keys: &IntruderKeys) -> Result<()> {
     let join = &keys.join;
     let wrong = &keys.wrong;
     // The enrolment must run and accept the join key, or the attempts below would show nothing.
-    let enrolment = try_ssh(fleet, join, ENROL_PORT, &[], address, &["true"], "")?;
+    let enrolment = try_ssh(node, join, ENROL_PORT, &[], &["true"], "")?;
     ensure!(
         !enrolment.stderr.contains("refused") && !enrolment.stderr.contains("denied"),
         "the join key found {enrolment:?}"
     );
 
     // Root's key at the usual port must give a shell, which shows that a shell would be noticed.
-    let shell = try_ssh(fleet, &fleet.key, "22", &[], address, &[], SHELL_PROBE)?;
+    let shell = try_ssh(node, node.key, "22", &[], &[], SHELL_PROBE)?;
     ensure!(
         shell.stdout.contains(SHELL_MARK),
         "found {shell:?}, wanted {SHELL_MARK} from a shell"
@@ -115,7 +113,7 @@ pub(crate) fn assert_kept_out(fleet: &Fleet, keys: &IntruderKeys, address: &str)
             "\0\0\0\x05\x01\0\0\0\x03",
         ),
     ] {
-        let found = try_ssh(fleet, key, port, options, address, command, stdin)?;
+        let found = try_ssh(node, key, port, options, command, stdin)?;
         let got_in = found.stdout.contains(SHELL_MARK)
             || found.stdout.contains("SSH-2.0")
             || found.stdout.starts_with('\0');
@@ -132,23 +130,16 @@ pub(crate) fn assert_kept_out(fleet: &Fleet, keys: &IntruderKeys, address: &str)
     Ok(())
 }
 
-/// Sends `line` to the enrolment at `address` with the join key, and returns the answer.
-pub(crate) fn send_to_enrolment(
-    fleet: &Fleet,
-    keys: &IntruderKeys,
-    address: &str,
-    line: &str,
-) -> Result<String> {
-    try_ssh(fleet, &keys.join, ENROL_PORT, &[], address, &["true"], line)
-        .map(|output| output.stdout)
+/// Sends `line` to the enrolment of `node` with the join key, and returns the answer.
+pub(crate) fn send_to_enrolment(node: SshNode, keys: &IntruderKeys, line: &str) -> Result<String> {
+    try_ssh(node, &keys.join, ENROL_PORT, &[], &["true"], line).map(|output| output.stdout)
 }
 
 fn try_ssh(
-    fleet: &Fleet,
+    node: SshNode,
     key: &Path,
     port: &str,
     options: &[&str],
-    address: &str,
     command: &[&str],
     stdin: &str,
 ) -> Result<Output> {
@@ -165,9 +156,9 @@ fn try_ssh(
     }
     let call = call
         .args(options.iter().copied())
-        .arg(format!("root@{address}"))
+        .arg(format!("root@{}", node.address))
         .args(command.iter().copied());
-    fleet.net.output(
+    node.net.output(
         &call
             .stdin(stdin)
             .timeout(crate::wait::scaled(Duration::from_mins(2))),

@@ -4,13 +4,14 @@ use anyhow::{Context, Result, ensure};
 use cias_firstboot::cluster::enrol::protocol::NodeMessage;
 
 use super::fleet::Fleet;
-use super::install_run::BOOT_TIMEOUT;
+use super::install_run::{BOOT_TIMEOUT, ensure_installation};
 use super::intruder::{self, IntruderKeys};
 use super::saved_clusters::{CLUSTER_NAME, NODE_ADDRESSES};
 use super::service_cluster::{Surroundings, is_post_of_event};
 use crate::backends::qemu::guest;
 use crate::backends::qemu::guest::QemuGuest;
 use crate::context::Lab;
+use crate::site::LabSite;
 
 /// A cron table that a step of the provisioning reads.
 const CRON_TABLE: &str = "/etc/cron.d/cias";
@@ -34,15 +35,11 @@ pub(crate) fn assert_notifications_arrive(
         &["Next try  none"],
     )?;
 
-    let keys = IntruderKeys::make(lab, &fleet.directory)?;
+    let site = LabSite::in_directory(&ensure_installation(lab)?);
+    let keys = IntruderKeys::make(&site, &fleet.directory)?;
     let premature_message =
         serde_json::to_string(&NodeMessage::Joined).context("writing what a node says")?;
-    let answer = intruder::send_to_enrolment(
-        fleet,
-        &keys,
-        NODE_ADDRESSES[0],
-        &format!("{premature_message}\n"),
-    )?;
+    let answer = intruder::send_to_enrolment(master, &keys, &format!("{premature_message}\n"))?;
     ensure!(
         answer.contains("before it had asked for one"),
         "found {answer:?}, wanted a refusal"

@@ -6,6 +6,7 @@ use cias_platform::cluster::members::Members;
 
 use super::fleet::{DiskTemplate, Fleet};
 use super::install_run::{BOOT_TIMEOUT, FOUNDER_ADDRESS};
+use super::ssh_node::SshNode;
 use crate::backends::qemu::guest;
 use crate::backends::qemu::guest::QemuGuest;
 use crate::context::Lab;
@@ -42,7 +43,7 @@ fn wait_for_founder_ping(fleet: &Fleet, guests: &mut [QemuGuest]) -> Result<()> 
 pub(crate) fn wait_until_founder_serves(fleet: &Fleet, guests: &mut [QemuGuest]) -> Result<()> {
     let node = fleet.node(FOUNDER_ADDRESS);
     guest::wait_until_all(guests, "founder that serves", BOOT_TIMEOUT, |_| {
-        let quorate = read_members(fleet, FOUNDER_ADDRESS)?
+        let quorate = read_members(fleet.node(FOUNDER_ADDRESS))?
             .is_some_and(|members| members.is_quorate_in(CLUSTER_NAME));
         let agent_status = node
             .try_run("cat /run/cias/agent.json")?
@@ -70,7 +71,7 @@ pub(crate) fn wait_until_joined(
         if !phases.has(&format!("identity settled: {}", addresses[0])) {
             return Ok(None);
         }
-        let Some(members) = read_members(fleet, addresses[0])? else {
+        let Some(members) = read_members(fleet.node(addresses[0]))? else {
             return Ok(None);
         };
         if !members.is_quorate_in(CLUSTER_NAME) {
@@ -120,10 +121,10 @@ pub(crate) fn wait_for_condition(
     })
 }
 
-/// The cluster's members as the node at `address` sees them; `None` while the node or its cluster
+/// The cluster's members as `node` sees them; `None` while the node or its cluster
 /// file system does not answer.
-pub(crate) fn read_members(fleet: &Fleet, address: &str) -> Result<Option<Members>> {
-    let text = fleet.node(address).try_run(&format!(
+pub(crate) fn read_members(node: SshNode) -> Result<Option<Members>> {
+    let text = node.try_run(&format!(
         "test -L /etc/pve/local && {}",
         crate::node_shell::PRINT_MEMBERS
     ))?;
@@ -131,11 +132,9 @@ pub(crate) fn read_members(fleet: &Fleet, address: &str) -> Result<Option<Member
         .transpose()
 }
 
-/// The ledger as the node at an address sees it.
-pub(crate) fn read_ledger(fleet: &Fleet, address: &str) -> Result<Ledger> {
-    let text = fleet
-        .node(address)
-        .run("cat /etc/pve/priv/cias/ledger/[0-9]*")?;
+/// The ledger as `node` sees it.
+pub(crate) fn read_ledger(node: SshNode) -> Result<Ledger> {
+    let text = node.run("cat /etc/pve/priv/cias/ledger/[0-9]*")?;
     let mut ledger = Ledger::default();
     ledger.load_file("the ledger", &text)?;
     Ok(ledger)
@@ -144,9 +143,18 @@ pub(crate) fn read_ledger(fleet: &Fleet, address: &str) -> Result<Ledger> {
 /// Every node at `addresses` sees all of them in one quorate cluster, and the ledger has each of
 /// them once, as a member.
 pub(crate) fn assert_cluster_complete(fleet: &Fleet, addresses: &[&str]) -> Result<()> {
-    for address in addresses {
-        let found = read_members(fleet, address)?
-            .with_context(|| format!("{address}: found no cluster"))?;
+    let nodes: Vec<SshNode> = addresses
+        .iter()
+        .map(|address| fleet.node(address))
+        .collect();
+    assert_one_cluster(&nodes)
+}
+
+/// The same for any `nodes`, such as those in containers.
+pub(crate) fn assert_one_cluster(nodes: &[SshNode]) -> Result<()> {
+    for &node in nodes {
+        let address = node.address;
+        let found = read_members(node)?.with_context(|| format!("{address}: found no cluster"))?;
         let online = found
             .nodes
             .keys()
@@ -154,17 +162,18 @@ pub(crate) fn assert_cluster_complete(fleet: &Fleet, addresses: &[&str]) -> Resu
             .count();
         ensure!(
             found.is_quorate_in(CLUSTER_NAME)
-                && online == addresses.len()
+                && online == nodes.len()
                 && found.nodes.len() == online,
             "{address}: found {found:?}, wanted {CLUSTER_NAME} with {} nodes, quorate, all online",
-            addresses.len()
+            nodes.len()
         );
 
-        let ledger = read_ledger(fleet, address)?;
+        let ledger = read_ledger(node)?;
         let entries: Vec<_> = ledger.entries().collect();
-        for wanted in addresses {
+        for other in nodes {
+            let wanted = other.address;
             let has_address = |entry: &&&cias_election::founder::ledger::LedgerEntry| {
-                entry.identity.address.to_string() == **wanted
+                entry.identity.address.to_string() == wanted
             };
             let entry = entries
                 .iter()
@@ -174,21 +183,19 @@ pub(crate) fn assert_cluster_complete(fleet: &Fleet, addresses: &[&str]) -> Resu
                 entry.state.name() == "member",
                 "{address}: found {entry:?}, wanted a member"
             );
-            fleet
-                .node(wanted)
-                .assert_output("hostname", &entry.identity.name)?;
+            other.assert_output("hostname", &entry.identity.name)?;
         }
         ensure!(
-            entries.len() == addresses.len(),
+            entries.len() == nodes.len(),
             "{address}: found {entries:?}, wanted one entry for each node"
         );
 
-        let conf = fleet.node(address).run("cat /etc/pve/cluster.conf")?;
+        let conf = node.run("cat /etc/pve/cluster.conf")?;
         let count = conf.matches("<clusternode ").count();
         ensure!(
-            count == addresses.len(),
+            count == nodes.len(),
             "{address}: found {count} nodes, wanted {} in:\n{conf}",
-            addresses.len()
+            nodes.len()
         );
     }
     Ok(())

@@ -15,19 +15,23 @@ use crate::{base, terminal};
 const UNSHARE_ARGS: [&str; 4] = ["--pid", "--kill-child", "--mount-proc", "--root"];
 
 /// How long one command may take.
-const COMMAND_TIMEOUT: Duration = Duration::from_mins(15);
+const COMMAND_TIMEOUT: Duration = Duration::from_mins(30);
 
 /// A freshly installed Debian in a directory, with the user `anna`.
 pub(crate) struct Workstation(PathBuf);
 
 impl Workstation {
-    /// Installs Debian in `root`. The user has the ISO under the name that the README uses.
+    /// Installs Debian 12 in `root`. The user has the ISO under the name that the README uses.
     pub(crate) fn new(lab: &Lab, root: &Path) -> Result<Self> {
+        Self::with_suite(lab, root, "bookworm")
+    }
+
+    /// The same with any `suite` of Debian.
+    pub(crate) fn with_suite(lab: &Lab, root: &Path, suite: &str) -> Result<Self> {
         std::fs::create_dir_all(root).with_context(|| format!("making {}", root.display()))?;
-        let tar = path_arg(&base::minimal_debian_tar(&lab.base)?);
-        // Undo the lab's exclusion of manuals and documents, and copy this machine's settings for
-        // reaching the package mirror.
-        let set_up = "tar --numeric-owner -C \"$1\" -xpf \"$2\" && cd \"$1\" && rm -f etc/dpkg/dpkg.cfg.d/99mmdebstrap\n\
+        let tar = path_arg(&base::minimal_debian_tar(&lab.base, suite)?);
+        // Copy this machine's settings for reaching the package mirror.
+        let set_up = "tar --numeric-owner -C \"$1\" -xpf \"$2\" && cd \"$1\"\n\
                       apt-config dump Acquire >etc/apt/apt.conf.d/99acquire\n\
                       cp -L /etc/resolv.conf /etc/hosts etc/";
         run_script(set_up, &[&path_arg(root), &tar])?;

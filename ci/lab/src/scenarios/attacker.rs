@@ -10,13 +10,22 @@ use cias_election::founder::rank::{DiscoveryPhase, FounderProgress, Rank};
 use cias_election::founder::{MachineId, Nonce};
 use cias_firstboot::state::runtime::RuntimeStatus;
 
-use crate::context::Lab;
-use crate::harness::fleet::{DiskTemplate, Fleet};
-use crate::harness::install_run::PHASES_FILE;
-use crate::harness::intruder::IntruderKeys;
-use crate::harness::saved_clusters::NODE_ADDRESSES;
-use crate::harness::{intruder, saved_clusters};
-use crate::phases::PhaseTimes;
+use crate::base::ImageVariant;
+use crate::context::{Lab, Scenario};
+use crate::harness::fleet::unpin_founder;
+use crate::harness::intruder::{self, IntruderKeys};
+use crate::harness::saved_clusters::{NODE_ADDRESSES, assert_one_cluster};
+use crate::harness::ssh_node::SshNode;
+use crate::net::LabNetwork;
+use crate::rack::{self, Rack};
+use crate::site::LabSite;
+
+pub(crate) const SCENARIO: Scenario = Scenario {
+    name: "attacker",
+    description: "a stranger who records, forges, floods and claims to be the Master keeps no server out and gets in nowhere",
+    image: ImageVariant::Services,
+    run: attacker,
+};
 
 /// Pause between two bursts of frames.
 const BURST_PAUSE: Duration = Duration::from_millis(40);
@@ -35,19 +44,20 @@ const NONCE_BYTES: std::ops::Range<usize> = 32..40;
 const STRANGER: MachineId = MachineId([0xee; 16]);
 
 /// Recordings, forgeries, floods and a false Master keep nobody out and let nobody in.
-pub(crate) fn attacker(lab: &Lab) -> Result<()> {
-    let mut fleet = saved_clusters::saved_founder(lab, "attacker")?;
-    fleet.add(&DiskTemplate::unpinned(lab)?)?;
-    let keys = IntruderKeys::make(lab, &fleet.directory)?;
-    let link = fleet
-        .net
+fn attacker(lab: &Lab) -> Result<()> {
+    let net = LabNetwork::new()?;
+    let mut rack = Rack::new(lab, &net, SCENARIO.name)?;
+    unpin_founder(&mut rack.site);
+    rack.grow_to(1)?;
+    rack.wait_on(0, r#"grep '"phase": "serving"' /run/cias/agent.json"#)?;
+    let link = net
         .enter(|| EthernetLink::open("lan"))?
         .context("opening the lab's port")?;
 
     let stop = AtomicBool::new(false);
     let sent = std::thread::scope(|scope| {
         let attack = scope.spawn(|| attack(&link, &stop));
-        let result = join_under_attack(&fleet, &keys);
+        let result = join_under_attack(&mut rack);
         stop.store(true, Ordering::Relaxed);
         let sent = attack
             .join()
@@ -58,17 +68,24 @@ pub(crate) fn attacker(lab: &Lab) -> Result<()> {
     Ok(())
 }
 
-fn join_under_attack(fleet: &Fleet, keys: &IntruderKeys) -> Result<()> {
-    let mut guests = fleet.start(0..2)?;
-    let mut phases = PhaseTimes::begin();
-    intruder::assert_kept_out(fleet, keys, NODE_ADDRESSES[0])?;
-    phases.note("nobody got in");
-    saved_clusters::wait_until_joined(fleet, &mut guests, &NODE_ADDRESSES[..2], &mut phases)?;
-    saved_clusters::assert_cluster_complete(fleet, &NODE_ADDRESSES[..2])?;
-    intruder::assert_kept_out(fleet, keys, NODE_ADDRESSES[0])?;
+fn join_under_attack(rack: &mut Rack) -> Result<()> {
+    let site = LabSite::in_directory(&rack::image::ensure(rack.lab)?);
+    let keys = IntruderKeys::make(&site, &rack.directory())?;
+    let nodes = [0, 1].map(|index| SshNode {
+        net: rack.net,
+        key: &site.key,
+        address: NODE_ADDRESSES[index],
+    });
 
-    for (address, wanted) in NODE_ADDRESSES.iter().zip(["serving", "member"]) {
-        let text = fleet.node(address).run("cat /run/cias/agent.json")?;
+    rack.add_server()?.power_on()?;
+    intruder::assert_kept_out(nodes[0], &keys)?;
+    rack.wait_until_joined(2)?;
+    assert_one_cluster(&nodes)?;
+    intruder::assert_kept_out(nodes[0], &keys)?;
+
+    for (node, wanted) in nodes.iter().zip(["serving", "member"]) {
+        let address = node.address;
+        let text = node.run("cat /run/cias/agent.json")?;
         let status: RuntimeStatus =
             serde_json::from_str(&text).context("reading what the agent says")?;
         let dropped = status.dropped;
@@ -85,7 +102,7 @@ fn join_under_attack(fleet: &Fleet, keys: &IntruderKeys) -> Result<()> {
             "{address}: found {status:?}, wanted the other node alone to be heard"
         );
     }
-    phases.print_and_save(&fleet.directory.join(PHASES_FILE))
+    Ok(())
 }
 
 /// Sends what a stranger without the key can, until `stop` is set. Returns the number of frames.

@@ -1,5 +1,5 @@
 //! `cias-builder` as people install it: from the .deb, from the .tar.gz, and by cargo from a
-//! repository and from a clone. Each one makes an image in an empty directory, without this
+//! repository. Each one makes an image in an empty directory, without this
 //! repository, as an ordinary user of a freshly installed Debian.
 
 use std::path::PathBuf;
@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 
 use crate::cache;
 use crate::context::Lab;
-use crate::harness::workstation::{Workstation, bash_command, path_arg, run, run_script};
+use crate::harness::workstation::{Workstation, path_arg, run_script};
 
 /// What a user does in an empty directory; Proxmox's image lies beside it.
 const BUILD_SCRIPT: &str = "\
@@ -20,7 +20,7 @@ const BUILD_SCRIPT: &str = "\
 
 /// Copies the tracked files of this repository into a new one, because CI's own may lack its
 /// history.
-const CLONE_SCRIPT: &str = "\
+pub(super) const CLONE_SCRIPT: &str = "\
     git ls-files -z | tar --null --files-from=- --create | tar --extract --directory \"$1\"\n\
     cd \"$1\" && git init --quiet && git add --all\n\
     git -c user.name=lab -c user.email=lab@example.com commit --quiet --message 'the files of today'\n";
@@ -65,30 +65,20 @@ pub(crate) fn tool(lab: &Lab) -> Result<()> {
     // Kept from run to run, because it holds the compiled dependencies.
     let cargo_target = path_arg(&lab.directory.join("cargo"));
     let repository = format!("file://{}", path_arg(&clone));
-    let path = path_arg(&clone.join("builder"));
-    let git = ["--git", &repository, "cias-builder"];
-    let path = ["--path", &path];
-    // The first way has to build the nodes' program; the second is given it.
-    let ways = [
-        ("git", git.as_slice(), None),
-        ("path", path.as_slice(), Some(&lab.programs.firstboot)),
-    ];
-    for (name, source_args, node_binary) in ways {
-        let root = path_arg(&workstation.home().join(name));
-        let mut call = bash_command(
-            CARGO_INSTALL_SCRIPT,
-            &[&[&cargo_target, "--root", &root], source_args].concat(),
-        );
-        if let Some(node_binary) = node_binary {
-            call = call.env("CIAS_NODE_BINARY", node_binary);
-        }
-        run(call)?;
-
-        if name == "git" {
-            check_storage_compiled_once(&workstation, "/home/anna/git/bin")?;
-        }
-        check_build(&workstation, &format!("/home/anna/{name}/bin"))?;
-    }
+    let root = path_arg(&workstation.home().join("git"));
+    run_script(
+        CARGO_INSTALL_SCRIPT,
+        &[
+            &cargo_target,
+            "--root",
+            &root,
+            "--git",
+            &repository,
+            "cias-builder",
+        ],
+    )?;
+    check_storage_compiled_once(&workstation, "/home/anna/git/bin")?;
+    check_build(&workstation, "/home/anna/git/bin")?;
     cache::remove(&directory)
 }
 
@@ -124,7 +114,7 @@ fn pack_twice() -> Result<()> {
 }
 
 /// The program in the directory `bin` makes an intact image with the storage.
-fn check_build(workstation: &Workstation, bin: &str) -> Result<()> {
+pub(super) fn check_build(workstation: &Workstation, bin: &str) -> Result<()> {
     let found = workstation.run_as_user(&format!(
         "PATH={bin}:/usr/bin:/bin\ncommand -v cias-builder\n{BUILD_SCRIPT}"
     ))?;

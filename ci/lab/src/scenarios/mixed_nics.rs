@@ -1,13 +1,13 @@
 //! A server whose NICs are cabled to different networks, with the real bonding driver.
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use cias_host::runner::Command;
 use toml_edit::{Array, ArrayOfTables, DocumentMut, Item, Table, value};
 
 use crate::backends::qemu::guest::QemuGuest;
 use crate::context::Lab;
 use crate::harness::asserts;
-use crate::harness::install_run::{BOOT_TIMEOUT, InstallRun};
+use crate::harness::install_run::{BOOT_TIMEOUT, FOUNDER_ADDRESS, InstallRun, copy_sparse};
 use crate::site::FOUNDER_SERIAL;
 
 /// The founder's address in the network `storage`.
@@ -17,7 +17,7 @@ const STORAGE_ADDRESS: &str = "172.31.0.1";
 pub(crate) fn mixed_nics(lab: &Lab) -> Result<()> {
     let mut run = InstallRun::prepare(lab, "mixed-nics", FOUNDER_SERIAL, add_storage_network)?;
     run.machine.nics = (0..5).map(mac).collect();
-    run.install()?;
+    install_without_cables(&mut run)?;
 
     let mut guest = run.start()?;
     let ports: Vec<String> = guest.ports().map(ToOwned::to_owned).collect();
@@ -50,6 +50,8 @@ pub(crate) fn mixed_nics(lab: &Lab) -> Result<()> {
         node.assert_output(count_findings, findings)?;
     }
 
+    pull_lan_cables(&run, &mut guest)?;
+
     // Each bond fails over within its own network.
     guest.set_link(1, false)?;
     guest.set_link(3, false)?;
@@ -61,6 +63,75 @@ pub(crate) fn mixed_nics(lab: &Lab) -> Result<()> {
         "cat /sys/class/net/bond[01]/bonding/active_slave",
         "eth2\neth4",
     )
+}
+
+/// The server installs itself and boots without any link. That boot is then undone, so that the next
+/// one is the first again.
+fn install_without_cables(run: &mut InstallRun) -> Result<()> {
+    run.machine.has_link = false;
+    run.install()?;
+
+    for disk in &run.machine.disks {
+        copy_sparse(&disk.image, &disk.image.with_extension("installed"))?;
+    }
+    drop(run.boot()?);
+    for disk in &run.machine.disks {
+        std::fs::rename(disk.image.with_extension("installed"), &disk.image)?;
+    }
+    run.machine.has_link = true;
+    Ok(())
+}
+
+/// Either of the LAN's NICs carries the address alone. Without both it is gone until they are back.
+fn pull_lan_cables(run: &InstallRun, guest: &mut QemuGuest) -> Result<()> {
+    for (nic, other) in [(1, 2), (2, 1)] {
+        guest.set_link(nic, false)?;
+        check_active_nic(run, guest, &format!("eth{other}"))?;
+        guest.set_link(nic, true)?;
+        // The next cable is only pulled once this one is known to be back.
+        wait_for_link_state(run, guest, &format!("eth{nic}"), "up")?;
+    }
+
+    for nic in [1, 2] {
+        guest.set_link(nic, false)?;
+    }
+    ensure!(
+        !run.net.answers_ping(FOUNDER_ADDRESS)?,
+        "{FOUNDER_ADDRESS} answers although no NIC has a link: the scenario shows nothing"
+    );
+
+    for nic in [1, 2] {
+        guest.set_link(nic, true)?;
+    }
+    guest.wait_until("answer after all links were off", BOOT_TIMEOUT, |_| {
+        Ok(run.net.answers_ping(FOUNDER_ADDRESS)?.then_some(()))
+    })?;
+    wait_for_link_state(run, guest, "eth2", "up")?;
+    asserts::wait_until_done(run, guest)
+}
+
+fn check_active_nic(run: &InstallRun, guest: &mut QemuGuest, nic: &str) -> Result<()> {
+    guest.wait_until(&format!("answer over {nic}"), BOOT_TIMEOUT, |_| {
+        Ok(run.net.answers_ping(FOUNDER_ADDRESS)?.then_some(()))
+    })?;
+    let node = run.node();
+    node.assert_output("cat /sys/class/net/bond0/bonding/active_slave", nic)
+}
+
+fn wait_for_link_state(
+    run: &InstallRun,
+    guest: &mut QemuGuest,
+    nic: &str,
+    wanted: &str,
+) -> Result<()> {
+    let state = format!("grep -A1 '^Slave Interface: {nic}$' /proc/net/bonding/bond0");
+    guest.wait_until(&format!("link of {nic} {wanted}"), BOOT_TIMEOUT, |_| {
+        let node = run.node();
+        Ok(node
+            .run(&state)?
+            .contains(&format!("MII Status: {wanted}"))
+            .then_some(()))
+    })
 }
 
 fn mac(nic: u8) -> String {

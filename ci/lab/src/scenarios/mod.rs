@@ -15,18 +15,17 @@ mod manual_setup;
 mod media;
 mod mini_pcs;
 mod mixed_nics;
-mod nic_loss;
 mod one_node;
 mod operations;
 mod package;
 mod power_cuts;
-mod probes;
 mod pve9_contract;
 pub(crate) mod pve9_install;
 mod pve9_media;
 mod pve9_pxe;
 mod pxe;
 pub(crate) mod readme;
+mod readme_install;
 mod segment;
 mod services;
 mod status_page;
@@ -45,6 +44,10 @@ pub fn all() -> impl Iterator<Item = &'static Scenario> {
         &pve9_contract::SCENARIO,
         &founder_reinstalled::SCENARIO,
         &readme::SCENARIO,
+        &readme_install::SCENARIO,
+        &attacker::SCENARIO,
+        &segment::TWO_SITES,
+        &segment::MULTICAST_DROPPED,
         &mini_pcs::SCENARIO,
         &system_volume::ON_PVE9,
         &status_page::SCENARIO,
@@ -81,6 +84,7 @@ const ON_BOTH_PLATFORMS: &[&str] = &[
     "one-site-file",
     "declared-storage",
     "upgrade",
+    "upgrade-second",
     "database-corrupt",
     "databases-of-two",
     "two-histories",
@@ -144,22 +148,10 @@ const NEMESIS_NETWORKS: Scenario = Scenario {
 /// The scenarios whose servers run in QEMU.
 pub(crate) const QEMU_SCENARIOS: &[Scenario] = &[
     Scenario {
-        name: "services",
-        description: "three nodes: addresses, MooseFS with two copies, storages, schedules, the NAS and mail",
-        image: ImageVariant::Services,
-        run: services::services,
-    },
-    Scenario {
         name: "three-nodes",
-        description: "three servers powered on together become one cluster: one founder, two that join, nobody else gets in",
+        description: "three servers powered on together become one cluster with all services, which outlives a Master whose machine hangs",
         image: ImageVariant::Services,
         run: three_nodes::three_nodes,
-    },
-    Scenario {
-        name: "master-hung",
-        description: "the Master's machine hangs, and another node takes over; when it comes back, its watchdog restarts it",
-        image: ImageVariant::Services,
-        run: failover::hung,
     },
     Scenario {
         name: "one-node",
@@ -212,21 +204,9 @@ pub(crate) const QEMU_SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "mixed-nics",
-        description: "only the NICs that reach the LAN stay in bond0, a late cable joins it, and a further network has its own bond",
+        description: "installed without a cable (probe 12); only the NICs that reach the LAN stay in bond0, each alone is enough, and a further network has its own bond",
         image: ImageVariant::Plain,
         run: mixed_nics::mixed_nics,
-    },
-    Scenario {
-        name: "nic-loss",
-        description: "the address stays reachable with either NIC's link off, and is back after all were off",
-        image: ImageVariant::Plain,
-        run: nic_loss::nic_loss,
-    },
-    Scenario {
-        name: "no-network",
-        description: "installed without DHCP and without a cable in any NIC (probe 12)",
-        image: ImageVariant::Plain,
-        run: probes::no_network,
     },
     Scenario {
         name: "package",
@@ -253,34 +233,16 @@ pub(crate) const QEMU_SCENARIOS: &[Scenario] = &[
         run: manual_setup::manual_setup,
     },
     Scenario {
-        name: "attacker",
-        description: "a stranger who records, forges, floods and claims to be the Master keeps no server out and gets in nowhere",
-        image: ImageVariant::Plain,
-        run: attacker::attacker,
-    },
-    Scenario {
         name: "late-joiner",
         description: "servers whose clocks stand in 2000 and days ahead get the time and an address, and join",
         image: ImageVariant::Plain,
         run: join::late_joiner,
     },
     Scenario {
-        name: "two-sites",
-        description: "two sites on one wire form two clusters; with equal addresses the second founder stops",
-        image: ImageVariant::Plain,
-        run: segment::two_sites,
-    },
-    Scenario {
         name: "tagged-lan",
         description: "two servers find each other in a tagged VLAN with jumbo frames, and give guests a second VLAN",
         image: ImageVariant::Plain,
         run: tagged_lan::tagged_lan,
-    },
-    Scenario {
-        name: "multicast-dropped",
-        description: "a join over a wire without multicast is not begun, and the message names the IGMP querier",
-        image: ImageVariant::Plain,
-        run: segment::multicast_dropped,
     },
     Scenario {
         name: "services-one-node",

@@ -1,147 +1,131 @@
 //! Two sites on one segment, and a segment that passes no multicast.
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
+use cias_platform::cluster::members::Members;
 use toml_edit::{DocumentMut, value};
 
-use crate::backends::qemu::guest;
-use crate::backends::qemu::guest::QemuGuest;
-use crate::context::Lab;
-use crate::harness::fleet::{DiskTemplate, Fleet, unpin_founder};
-use crate::harness::install_run::BOOT_TIMEOUT;
-use crate::harness::saved_clusters;
+use crate::base::ImageVariant;
+use crate::context::{Lab, Scenario};
+use crate::harness::fleet::unpin_founder;
 use crate::harness::saved_clusters::{CLUSTER_NAME, NODE_ADDRESSES};
-use crate::site;
+use crate::harness::ssh_node::SshNode;
+use crate::net::LabNetwork;
+use crate::node_shell::{PRINT_MEMBERS, online_count_is};
+use crate::rack::{self, Rack};
+use crate::site::{self, LabSite};
 
-/// Founder, first node and cluster of each site.
-const SITES: [(&str, &str, &str); 2] = [
-    (NODE_ADDRESSES[0], NODE_ADDRESSES[1], CLUSTER_NAME),
-    ("10.253.0.1", "10.253.1.1", "OTHER"),
-];
+pub(crate) const TWO_SITES: Scenario = Scenario {
+    name: "two-sites",
+    description: "two sites on one wire form two clusters; the founder of a third with the same addresses stops",
+    image: ImageVariant::Services,
+    run: two_sites,
+};
 
-/// Two sites with their own keys and pools form two clusters; with equal pools the second founder
-/// stops.
-pub(crate) fn two_sites(lab: &Lab) -> Result<()> {
-    with_separate_addresses(lab)?;
-    with_equal_addresses(lab)
+pub(crate) const MULTICAST_DROPPED: Scenario = Scenario {
+    name: "multicast-dropped",
+    description: "a join over a wire without multicast is not begun, and the message names the IGMP querier",
+    image: ImageVariant::Services,
+    run: multicast_dropped,
+};
+
+const OTHER_CLUSTER_NAME: &str = "OTHER";
+const OTHER_ADDRESSES: [&str; 2] = ["10.253.0.1", "10.253.1.1"];
+
+fn two_sites(lab: &Lab) -> Result<()> {
+    let net = LabNetwork::new()?;
+    let mut rack = Rack::new(lab, &net, TWO_SITES.name)?;
+    unpin_founder(&mut rack.site);
+    let first_site = rack.site.clone();
+    rack.add_server()?;
+    rack.add_server()?;
+
+    replace_secrets(&mut rack)?;
+    rack.site["site"]["cluster_name"] = value(OTHER_CLUSTER_NAME);
+    rack.site["site"]["rack"] = value("rack-b");
+    rack.site["network"]["founder"] = value(OTHER_ADDRESSES[0]);
+    rack.site["network"]["vip"] = value("10.253.0.254");
+    rack.site["network"]["wan_address"] = value("192.168.56.102/24");
+    rack.site["network"]["vrid"] = value(52);
+    rack.add_server()?;
+    rack.add_server()?;
+
+    for server in &rack.servers {
+        server.power_on()?;
+    }
+    rack.wait_until_joined(2)?;
+    check_members(&rack, 0, CLUSTER_NAME, &NODE_ADDRESSES[..2])?;
+    check_members(&rack, 2, OTHER_CLUSTER_NAME, &OTHER_ADDRESSES)?;
+    rack.note("two clusters");
+
+    rack.site = first_site;
+    replace_secrets(&mut rack)?;
+    check_founder_address_is_kept(&mut rack)
 }
 
-/// Two sites that share nothing but the wire.
-fn with_separate_addresses(lab: &Lab) -> Result<()> {
-    let use_other_addresses = |site: &mut DocumentMut| {
-        let (founder, _, cluster) = SITES[1];
-        site["site"]["cluster_name"] = value(cluster);
-        site["site"]["rack"] = value("rack-b");
-        site["network"]["founder"] = value(founder);
-        site["network"]["vip"] = value("10.253.0.254");
-        site["network"]["vrid"] = value(52);
-    };
-
-    let mut fleet = Fleet::new(lab, "two-sites", &DiskTemplate::unpinned(lab)?, 2)?;
-    let other = other_site_template(lab, "other-site", use_other_addresses)?;
-    fleet.add(&other)?;
-    fleet.add(&other)?;
-    let mut guests = fleet.start(0..4)?;
-
-    for (founder, node, name) in SITES {
-        guest::wait_until_all(
-            &mut guests,
-            &format!("cluster {name} of two"),
-            BOOT_TIMEOUT * 3,
-            |_| {
-                let members = saved_clusters::read_members(&fleet, founder)?.unwrap_or_default();
-                let online = members
-                    .nodes
-                    .keys()
-                    .filter(|node| members.is_online(node))
-                    .count();
-                Ok((members.is_quorate_in(name) && online == 2).then_some(()))
-            },
-        )?;
-
-        let members = saved_clusters::read_members(&fleet, founder)?.context("asking a founder")?;
-        let mut found: Vec<String> = members
-            .nodes
-            .values()
-            .filter_map(|node| Some(node.ip?.to_string()))
-            .collect();
-        found.sort();
-        ensure!(
-            found == [founder, node],
-            "{name}: found the nodes {found:?}, wanted {founder} and {node}"
-        );
-
-        let joined_node = fleet.node(node);
-        guest::wait_until_all(
-            &mut guests,
-            &format!("done at {node}"),
-            BOOT_TIMEOUT,
-            |_| Ok(joined_node.is_done()?.then_some(())),
-        )?;
-    }
+/// Makes the servers that are added from now on those of another site.
+fn replace_secrets(rack: &mut Rack) -> Result<()> {
+    let directory = rack.directory().join("other-site");
+    let other = site::make(&rack.lab.programs, &directory, |_| ())?;
+    let other: DocumentMut = std::fs::read_to_string(other.file)?.parse()?;
+    rack.site["site"]["secrets"] = other["site"]["secrets"].clone();
     Ok(())
 }
 
-/// Two sites that use the same addresses.
-fn with_equal_addresses(lab: &Lab) -> Result<()> {
-    let mut fleet = saved_clusters::saved_founder(lab, "two-sites-equal")?;
-    fleet.add(&other_site_template(lab, "equal-site", |_| ())?)?;
-    let mut guests = fleet.start(0..2)?;
-    guests[1].wait_for(
-        "answers for it: give that device another address",
-        BOOT_TIMEOUT,
-    )?;
-    // The first one's address did not move.
-    fleet
-        .node(NODE_ADDRESSES[0])
-        .assert_output("cat /sys/class/dmi/id/product_serial", "LAB-A")
-}
-
-/// The lab's site with keys of its own and what `change` does to it.
-fn other_site_template(
-    lab: &Lab,
-    name: &str,
-    change: impl FnOnce(&mut DocumentMut),
-) -> Result<DiskTemplate> {
-    let made = site::make(
-        &lab.programs,
-        &lab.directory.join(format!("{name}-keys")),
-        |_| (),
-    )?;
-    let text = std::fs::read_to_string(&made.file).context("reading the other site")?;
-    let other: DocumentMut = text.parse().context("parsing the other site")?;
-    DiskTemplate::with_site_change(lab, name, |document| {
-        unpin_founder(document);
-        document["site"]["secrets"] = other["site"]["secrets"].clone();
-        change(document);
-    })
-}
-
-/// A switch that drops multicast is noticed before the join begins, and the message says what to
-/// do.
-pub(crate) fn multicast_dropped(lab: &Lab) -> Result<()> {
-    let mut fleet = saved_clusters::saved_founder(lab, "multicast-dropped")?;
-    fleet.add(&DiskTemplate::unpinned(lab)?)?;
-    let mut guests = fleet.start(0..2)?;
-
-    fleet
-        .net
-        .set_multicast(guests.iter().flat_map(QemuGuest::ports), false)?;
-    guests[1].wait_for("IGMP querier", BOOT_TIMEOUT)?;
-    let conf = fleet
-        .node(NODE_ADDRESSES[0])
-        .run("cat /etc/pve/cluster.conf")?;
+fn check_members(rack: &Rack, index: usize, cluster: &str, addresses: &[&str]) -> Result<()> {
+    rack.wait_on(index, &online_count_is(addresses.len()))?;
+    let members: Members = serde_json::from_str(&rack.servers[index].run(PRINT_MEMBERS)?)?;
+    let mut found: Vec<String> = members
+        .nodes
+        .values()
+        .filter_map(|node| Some(node.ip?.to_string()))
+        .collect();
+    found.sort();
     ensure!(
-        conf.matches("<clusternode ").count() == 1,
-        "found a second node in:\n{conf}"
+        members.is_quorate_in(cluster) && found == addresses,
+        "found {members:?}, wanted {cluster} with quorum and the nodes {addresses:?}"
     );
+    Ok(())
+}
 
-    fleet
-        .net
-        .set_multicast(guests.iter().flat_map(QemuGuest::ports), true)?;
-    saved_clusters::wait_until_joined(
-        &fleet,
-        &mut guests,
-        &NODE_ADDRESSES[..2],
-        &mut crate::phases::PhaseTimes::begin(),
-    )
+/// Starts a server whose site wants the first founder's address, which must not move.
+fn check_founder_address_is_kept(rack: &mut Rack) -> Result<()> {
+    const PRINT_SERIAL: &str = "cat /sys/class/dmi/id/product_serial";
+
+    let site = LabSite::in_directory(&rack::image::ensure(rack.lab)?);
+    let founder = SshNode {
+        net: rack.net,
+        key: &site.key,
+        address: NODE_ADDRESSES[0],
+    };
+    let serial = founder.run(PRINT_SERIAL)?;
+
+    rack.add_server()?.power_on()?;
+    wait_for_console(rack, 4, "answers for it: give that device another address")?;
+    founder.assert_output(PRINT_SERIAL, &serial)
+}
+
+fn multicast_dropped(lab: &Lab) -> Result<()> {
+    let net = LabNetwork::new()?;
+    let mut rack = Rack::new(lab, &net, MULTICAST_DROPPED.name)?;
+    rack.grow_to(1)?;
+    rack.add_server()?.power_on()?;
+    let ports = [0, 1].map(|index| rack.servers[index].port());
+
+    net.set_multicast(ports.iter().map(String::as_str), false)?;
+    wait_for_console(&rack, 1, "IGMP querier")?;
+    rack.servers[0].run(&format!("[ {} = 1 ]", rack.shell().configured_nodes()))?;
+
+    net.set_multicast(ports.iter().map(String::as_str), true)?;
+    rack.wait_until_joined(2)
+}
+
+fn wait_for_console(rack: &Rack, index: usize, text: &str) -> Result<()> {
+    rack.retry(|| {
+        let console = rack.servers[index].console();
+        ensure!(
+            console.contains(text),
+            "the console lacks {text:?}:\n{console}"
+        );
+        Ok(())
+    })
 }

@@ -1,18 +1,28 @@
-//! A cluster of three servers that were powered on together. The scenario `services` tests its
-//! services.
+//! A cluster of three emulated servers that were powered on together.
 
 use anyhow::{Context, Result, ensure};
 
+use super::{failover, services};
 use crate::cache;
 use crate::context::Lab;
+use crate::harness::fleet::Fleet;
 use crate::harness::intruder::IntruderKeys;
 use crate::harness::saved_clusters::NODE_ADDRESSES;
-use crate::harness::{intruder, saved_clusters, service_cluster};
+use crate::harness::{install_run, intruder, saved_clusters, service_cluster};
+use crate::site::LabSite;
 
-/// Nobody is pinned: one server creates the cluster, two join, and nobody else gets in.
+/// Forming the cluster takes the most time, so each part resumes the same saved state.
 pub fn three_nodes(lab: &Lab) -> Result<()> {
     // The cluster is formed again: a saved one would show nothing about this run.
     cache::remove(&lab.directory.join(service_cluster::SAVED_THREE_NODES))?;
+    check_formation(lab)?;
+    services::services(lab)?;
+    failover::hung(lab)
+}
+
+/// Nobody is pinned: one server has created the cluster, two have joined, and nobody else gets in.
+fn check_formation(lab: &Lab) -> Result<()> {
+    let site = LabSite::in_directory(&install_run::ensure_installation(lab)?);
     let fleet = service_cluster::saved_three_nodes(lab, "three-nodes")?;
     let _guests = fleet.start(0..3)?;
 
@@ -50,7 +60,7 @@ pub fn three_nodes(lab: &Lab) -> Result<()> {
             "cat /run/cias/agent.json",
             &format!("\"phase\": \"{phase}\""),
         )?;
-        assert_no_join_key(lab, &fleet, address)?;
+        assert_no_join_key(&site, &fleet, address)?;
         // All nodes can read what one writes.
         node.run(&format!("echo {address} >/etc/pve/{address}"))?;
     }
@@ -60,20 +70,13 @@ pub fn three_nodes(lab: &Lab) -> Result<()> {
             .node(address)
             .assert_output("cat /etc/pve/10.254.*", &NODE_ADDRESSES.join("\n"))?;
     }
-    intruder::assert_kept_out(
-        &fleet,
-        &IntruderKeys::make(lab, &fleet.directory)?,
-        NODE_ADDRESSES[0],
-    )
+    let keys = IntruderKeys::make(&site, &fleet.directory)?;
+    intruder::assert_kept_out(fleet.node(NODE_ADDRESSES[0]), &keys)
 }
 
 /// A stolen disk of a node must not contain the join key.
-fn assert_no_join_key(
-    lab: &Lab,
-    fleet: &crate::harness::fleet::Fleet,
-    address: &str,
-) -> Result<()> {
-    let key = intruder::join_key(lab)?;
+fn assert_no_join_key(site: &LabSite, fleet: &Fleet, address: &str) -> Result<()> {
+    let key = intruder::join_key(site)?;
     let line = key
         .lines()
         .find(|line| !line.starts_with('-'))

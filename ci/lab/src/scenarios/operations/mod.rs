@@ -325,6 +325,12 @@ pub(crate) const ALL: &[Scenario] = &[
         run: upgrade::run_from_first_release,
     },
     Scenario {
+        name: "upgrade-second",
+        description: "the same from release 0.2.0, whose MooseFS loses flushed writes; `lab ci upgrade-second` compiles that release",
+        image: ImageVariant::Services,
+        run: upgrade::run_from_second_release,
+    },
+    Scenario {
         name: "upgrade-alone",
         description: "a single node of an earlier release gets today's MooseFS while its guests write; needs ci/upgrade",
         image: ImageVariant::Services,

@@ -22,8 +22,11 @@ use crate::site::ProgramsUnderTest;
 /// Where `ci/upgrade` puts the earlier programs.
 const EARLIER_RELEASE_DIR: &str = "target/lab/earlier";
 
-/// Where `ci/test full` puts the programs of [`FIRST_VERSION`].
+/// Where the job `upgrade-first` puts the programs of [`FIRST_VERSION`].
 const FIRST_RELEASE_DIR: &str = "target/lab/first-release";
+
+/// Where the job `upgrade-second` puts the programs of 0.2.0.
+const SECOND_RELEASE_DIR: &str = "target/lab/second-release";
 
 /// This release ships no `MooseFS`, mounts it soft, and has no code for chunkservers.
 const FIRST_VERSION: &str = "0.1.0";
@@ -61,6 +64,15 @@ pub(crate) fn run_from_first_release(lab: &Lab) -> Result<()> {
         3,
         upgrade_three_nodes,
     )
+}
+
+pub(crate) fn run_from_second_release(lab: &Lab) -> Result<()> {
+    let name = "upgrade-second";
+    with_earlier_cluster(lab, name, SECOND_RELEASE_DIR, 3, upgrade_three_nodes)?;
+    if lab.platform() == Platform::Pve3 {
+        with_earlier_cluster(lab, name, SECOND_RELEASE_DIR, 1, upgrade_one_node)?;
+    }
+    Ok(())
 }
 
 /// A single node has no election, and no other chunkserver that serves meanwhile.
@@ -174,7 +186,7 @@ fn earlier_lab(lab: &Lab, directory: &Path, version: &str) -> Result<Lab> {
     } else {
         lab.clone()
     };
-    earlier.directory.push("earlier");
+    earlier.directory.push(format!("release-{version}"));
     earlier.unpacked = None;
 
     let mut firstboot = directory.join("cias-firstboot");
