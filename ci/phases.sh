@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# What ci/test, ci/quick and ci/demo share: phases with their times, one of them in the background, and the log target/ci-NAME.log.
+# What ci/test, ci/jobs, ci/quick and ci/demo share: timed phases, some in the background, and the log target/ci-NAME.log.
 log=target/ci-${0##*/}.log
 mkdir -p target
 # Ctrl-C must not end tee, or whatever cleans up would die at its next line of output.
@@ -20,20 +20,22 @@ phase() {
     echo "== $name: $((SECONDS - start)) s"
 }
 
+# The process groups that `begin` has started, and `finish` has not yet waited for.
+background=()
+trap 'kill -- "${background[@]/#/-}" 2>/dev/null || true' EXIT
+
 # Starts a command beside the next phases.
 begin() {
-    setsid "$@" >"$log.beside" 2>&1 &
-    beside=$!
-    trap 'kill -- "-$beside" 2>/dev/null || true' EXIT
+    setsid "$@" >"$log.${#background[@]}" 2>&1 &
+    background+=("$!")
 }
 
-# Waits for that command, and shows what it said.
+# Waits for the latest of those commands, and shows its output.
 finish() {
     local code=0
-    wait "$beside" || code=$?
-    # Its number may be another process's from now on.
-    trap - EXIT
-    cat "$log.beside"
+    wait "${background[-1]}" || code=$?
+    unset 'background[-1]'
+    cat "$log.${#background[@]}"
     return "$code"
 }
 
