@@ -11,7 +11,7 @@ use cias_host::runner::Command;
 use cias_host::system::{Sysroot, System};
 use cias_platform::backup_server::ServerBackup;
 use cias_platform::guests::config::{DiskSharing, GuestConfig};
-use cias_platform::guests::volume::NAS_MOUNT_DIR;
+use cias_platform::guests::volume::{NAS_MOUNT_DIR, VolumeRole};
 use cias_platform::guests::{GuestKind, config, vma};
 
 use crate::services::backup;
@@ -420,6 +420,7 @@ fn check_same_guest(
             archived.args, guest.args
         ));
     }
+    differences.extend(added_privileges(guest, archived));
 
     if trigger == RestoreTrigger::Automatic && !differences.is_empty() {
         return Err(format!(
@@ -428,6 +429,28 @@ fn check_same_guest(
         ));
     }
     Ok(differences)
+}
+
+/// The access to its node that `guest` would gain by a restore. Archives are not signed, so anybody
+/// who can write one could otherwise become root there.
+fn added_privileges(guest: &GuestConfig, archived: &GuestConfig) -> Vec<String> {
+    let mut added = Vec::new();
+    if guest.is_unprivileged && !archived.is_unprivileged {
+        added.push("the archive has a privileged container, the guest is unprivileged".to_owned());
+    }
+    // An `OpenVZ` container gets a new directory, whichever its archive names.
+    if guest.kind != GuestKind::OpenVz {
+        for disk in archived.volumes_with_role(VolumeRole::Disk) {
+            let is_new = guest.volumes.iter().all(|own| own.name != disk.name);
+            if is_new && disk.name.starts_with('/') {
+                added.push(format!(
+                    "only the archive has the node's path {:?}",
+                    disk.name
+                ));
+            }
+        }
+    }
+    added
 }
 
 /// Whether two configurations describe the same guest: by a common MAC address, or by name if

@@ -13,7 +13,7 @@ use cias_platform::pmxcfs::STORAGE_CFG;
 use cias_platform::programs::Pve9Fake;
 use cias_platform::testing::mark_as_pve9;
 
-use super::archive::{BackupArchive, RestoreTrigger};
+use super::archive::{ArchiveChooser, BackupArchive, RestoreTrigger};
 use super::executor::{self, MoveStep};
 use super::moves::MoveRecord;
 use super::restore::GuestRestore;
@@ -211,4 +211,31 @@ fn no_older_archive_is_restored_while_the_backup_server_is_unreachable() {
 
     assert_fails(restored, ErrorClass::TryLater, "disable the storage");
     assert_eq!(count_calls(&fake, "qmrestore"), 0);
+}
+
+#[test]
+fn an_archive_that_gives_access_to_the_node_is_not_restored_automatically() {
+    let current = format!("{CONTAINER}unprivileged: 1\n");
+    let tree = cluster_with_taken_guest(GuestKind::Lxc, &current);
+    let file = config::set_aside_file(GuestKind::Lxc, "a", 101);
+    let guest = config::GuestConfig::read(&tree.root(), &file).unwrap();
+    let choose = |archived: &str| {
+        let fake = Pve9Fake::default().prints("tar", archived);
+        let chooser = ArchiveChooser {
+            system: &fake.on(tree.root()),
+            guest: &guest,
+            gateway: None,
+            trigger: RestoreTrigger::Automatic,
+        };
+        chooser.newest_matching()
+    };
+
+    choose(&current).unwrap();
+    assert_fails(
+        choose(CONTAINER),
+        ErrorClass::Refused,
+        "a privileged container",
+    );
+    let with_bind_mount = format!("{current}mp0: /etc,mp=/host\n");
+    assert_fails(choose(&with_bind_mount), ErrorClass::Refused, "\"/etc\"");
 }

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::Write;
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -15,6 +15,7 @@ use anyhow::{Context, Result, ensure};
 use cias_host::system::{Sysroot, System};
 use cias_host::wait::Wait;
 use cias_host::{files, mounts};
+use nix::fcntl::OFlag;
 use nix::sys::statvfs::statvfs;
 
 use super::chunk_file::BLOCK_BYTES;
@@ -48,6 +49,12 @@ pub(crate) fn run(root: &Sysroot, is_dry_run: bool) -> Result<()> {
         "{MFS_MOUNT_POINT} is not mounted"
     );
 
+    // Whoever can write to the storage must not get this node's own files emptied.
+    ensure!(
+        !root.path(PROBE_DIR).is_symlink(),
+        "{PROBE_DIR} is a symbolic link: remove it"
+    );
+
     if let Err(error) = tidy_files(root) {
         log::debug!("tidying {PROBE_DIR}: {error:#}");
     }
@@ -65,16 +72,18 @@ pub(crate) fn run(root: &Sysroot, is_dry_run: bool) -> Result<()> {
     )
 }
 
-#[expect(
-    clippy::disallowed_methods,
-    reason = "a replaced file would go to the trash"
-)]
+/// Writes in place, because a replaced file would go to the trash.
 fn write_and_empty(path: &Path, bytes: &[u8]) -> Result<()> {
     let write = |mut file: File| {
         let written = file.write_all(bytes).and_then(|()| file.sync_all());
         written.and(file.set_len(0))
     };
-    File::create(path)
+    File::options()
+        .write(true)
+        .create(true)
+        .truncate(true)
+        .custom_flags(OFlag::O_NOFOLLOW.bits())
+        .open(path)
         .and_then(write)
         .with_context(|| format!("writing {}", path.display()))
 }

@@ -237,6 +237,8 @@ pub struct GuestConfig {
     pub unknown_keys: Vec<String>,
     pub starts_at_boot: bool,
     pub is_template: bool,
+    /// Root in this LXC container is not root on its node.
+    pub is_unprivileged: bool,
     /// The operation that has locked the guest; empty if there is none.
     pub lock: String,
 }
@@ -369,6 +371,7 @@ impl GuestConfig {
             unknown_keys: Vec::new(),
             starts_at_boot: settings.starts_at_boot(),
             is_template: settings.is_template(),
+            is_unprivileged: settings.is_unprivileged(),
             lock: value("lock").to_owned(),
             volumes,
         }

@@ -82,6 +82,10 @@ impl GuestSettings {
         self.has_onboot() && !self.is_template()
     }
 
+    pub fn is_unprivileged(&self) -> bool {
+        self.is_enabled("unprivileged")
+    }
+
     pub fn is_template(&self) -> bool {
         self.is_enabled("template")
     }
