@@ -37,7 +37,7 @@ use crate::services::gateway::{duties, expiry, monitor};
 use crate::services::hooks;
 use crate::services::keepalived::hidden_vip;
 use crate::services::mismatch::ComparePackages;
-use crate::services::moosefs::CHUNKSERVER_PORT;
+use crate::services::moosefs::{CHUNKSERVER_PORT, open_mounts};
 use crate::services::storage::reserve::{
     RESERVE_CHECK_INTERVAL, SHARED_RESERVE_CHECK_INTERVAL, keep_reserve_free,
     keep_shared_reserve_free,
@@ -79,6 +79,9 @@ const HOOK_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The pause after a failure with the QDevice, whose host may ban a node for failed logins.
 const QDEVICE_RETRY_DELAY: Duration = Duration::from_mins(5);
+
+/// How often a node tells the cluster whether its mount has the password.
+const OPEN_MOUNT_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// How often `/etc/pve` is copied.
 const SNAPSHOT_INTERVAL: Duration = Duration::from_mins(1);
@@ -305,6 +308,19 @@ fn catch_up_with_cluster(root: &Sysroot) -> Result<()> {
         return Ok(());
     }
     run_subcommand(&["run", "--stage", journal::PROVISION_STAGE])
+}
+
+/// Keeps closed storage reachable for all nodes.
+pub(crate) fn start_for_storage(root: &Sysroot, site: &Site) {
+    spawn_periodic(root, OPEN_MOUNT_CHECK_INTERVAL, |root| {
+        open_mounts::publish(root, &journal::read_identity(root)?.name)
+    });
+    if site.moosefs.is_closed() {
+        let known = RefCell::default();
+        spawn_periodic(root, network::ADMISSION_INTERVAL, move |root| {
+            network::admit_current_nodes(root, &mut known.borrow_mut())
+        });
+    }
 }
 
 /// Puts migrations and the data of `MooseFS` into their networks, or back into the LAN.

@@ -13,6 +13,7 @@ use cias_site::redact::{is_secret_key, looks_like_key_material};
 use super::filter::{MIN_SECRET_LENGTH, SecretFilter};
 use crate::cluster::enrol::kept_key::KEPT_JOIN_KEY_FILE;
 use crate::services::moosefs::auth;
+use crate::services::moosefs::password::MountPassword;
 
 /// The `.toml` files here have the site's secrets, even if they cannot be loaded as a site.
 const SITE_FILES_DIRECTORY: &str = "/etc/cias";
@@ -75,6 +76,7 @@ fn secrets_of_site(site: &Site) -> Vec<Vec<u8>> {
     all.extend(secrets.storage.values().map(|it| it.value.clone()));
     all.extend(secrets.api_user.values().cloned());
     all.extend(auth::site_auth_code(site).ok());
+    all.extend(MountPassword::ALL.iter().flat_map(|it| it.of(site)));
     all.extend(secrets.gateway_password_hash.clone());
     all.extend(
         site.notify

@@ -91,8 +91,13 @@ fn wanted_rules(site: &Site) -> Vec<AcceptRule> {
                 "status_page.admin_networks",
             );
         }
-        for network in site.moosefs.networks.iter().filter(exceeds_lan) {
-            accept(MOOSEFS_TRAFFIC, Some(*network), "moosefs.networks");
+        let (clients, key) = if site.moosefs.is_closed() {
+            (&site.moosefs.clients, "moosefs.clients")
+        } else {
+            (&site.moosefs.networks, "moosefs.networks")
+        };
+        for network in clients.iter().filter(exceeds_lan) {
+            accept(MOOSEFS_TRAFFIC, Some(*network), key);
         }
     }
     if site.status_page.enable {

@@ -23,6 +23,7 @@ use crate::cluster::peers::{self, ClusterPeer};
 use crate::cluster::site_file::changes::{changed_keys, delayed_effects, require_same_role};
 use crate::cluster::site_file::{self, PREVIOUS_SITE_FILE};
 use crate::converge::provision;
+use crate::services::moosefs::{noexec, open_mounts};
 use crate::services::{declared, gateway, keepalived, storage};
 use crate::state::journal;
 use crate::state::role::MasterRole;
@@ -69,6 +70,13 @@ pub fn run(
     }
     require_all_nodes_for(&changed_keys, &absent)?;
     plan.follow_ups = delayed_effects(&changed_keys);
+    let site = site_file::parse(local_node.root, &text)?;
+    let closes_storage = changed_keys.contains("moosefs.closed") && site.moosefs.is_closed();
+    if closes_storage {
+        plan.follow_ups.push(
+            "the firewall closes at once, and mounts need a password once every node has mounted again: `cias doctor` names those that are left".to_owned(),
+        );
+    }
     for ClusterPeer { name, .. } in &absent {
         plan.follow_ups.push(format!(
             "{name} is unreachable, and takes the file when it returns; if it has version 0.2.0 or older, repeat this command then"
@@ -76,6 +84,12 @@ pub fn run(
     }
     if !confirm(confirmation, &plan, "yes")? {
         return Ok(plan);
+    }
+
+    if closes_storage {
+        for peer in members.iter().chain(&absent) {
+            open_mounts::mark(local_node.root, &peer.name)?;
+        }
     }
 
     // With two virtual router IDs on the wire, two nodes would hold the VIP. So a new ID takes
@@ -105,7 +119,6 @@ pub fn run(
     }
 
     mark_missing_nodes(local_node.root, &members)?;
-    let site = site_file::parse(local_node.root, &text)?;
     let conflicts = declared::require_applied(local_node.root, &site)
         .context("the nodes have the new site file")?;
     plan.follow_ups.extend(conflicts);
@@ -155,6 +168,14 @@ pub(super) fn compare_site_file(local_node: &LocalNode, text: &str) -> Result<Si
     require_same_role(local_node.system, &current, &new)?;
     networks::changes::require_safe(root, &local_node.identity, &current, &new)?;
     declared::require_applicable(root, &current, &new)?;
+    if !current.moosefs.is_closed() {
+        let blocked = noexec::describe_blocked_guests(root, &new)?;
+        if !blocked.is_empty() {
+            return Err(
+                ErrorClass::Refused.error(format!("moosefs.closed: {}", blocked.join("; ")))
+            );
+        }
+    }
     if current.gateway.is_none() && new.gateway.is_some() {
         gateway::require_free_id(root)?;
     }

@@ -156,8 +156,8 @@ fn is_connected(listing: &str, address: &str) -> bool {
     })
 }
 
-/// On every node, both management directories have the commands and links of the original plan, and
-/// the files that the Master keeps in them are the same everywhere.
+/// On every node, only the local management directory has the commands and links of the original
+/// plan, and the files that the Master keeps in both are the same everywhere.
 pub(crate) fn check_management_directories(fleet: &Fleet, addresses: &[&str]) -> Result<()> {
     let print_checksums = "cd /data/cias && sha256sum cias-network.conf pve_master_vmid.conf";
     fleet.node(addresses[0]).run("cias export-vms")?;
@@ -165,13 +165,12 @@ pub(crate) fn check_management_directories(fleet: &Fleet, addresses: &[&str]) ->
 
     for address in addresses {
         let node = fleet.node(address);
-        for directory in ["/data/cias", "/mnt/mfs/cias"] {
-            for (name, usage) in COMMANDS {
-                node.assert_output_contains(&format!("{directory}/{name} --help"), usage)?;
-            }
-            for (name, target) in CONFIGURATIONS {
-                node.assert_output(&format!("readlink {directory}/{name}"), target)?;
-            }
+        for (name, usage) in COMMANDS {
+            node.assert_output_contains(&format!("/data/cias/{name} --help"), usage)?;
+            node.run(&format!("[ ! -e /mnt/mfs/cias/{name} ]"))?;
+        }
+        for (name, target) in CONFIGURATIONS {
+            node.assert_output(&format!("readlink /data/cias/{name}"), target)?;
         }
         node.assert_output(print_checksums, &wanted)?;
     }
@@ -300,8 +299,8 @@ pub(crate) fn check_backup_schedules(fleet: &Fleet, addresses: &[&str]) -> Resul
     Ok(())
 }
 
-/// A mount that works for the node at `address` is refused for an address outside the cluster's
-/// network: by the Master's firewall, and on the Master itself, where the firewall passes
+/// A mount that works for the node at `address` is refused for another address without the
+/// password: by the Master's firewall, and on the Master itself, where the firewall passes
 /// everything, by the metadata server.
 pub(crate) fn check_strangers_refused(fleet: &Fleet, address: &str) -> Result<()> {
     let mount = |from: &str| {
@@ -311,7 +310,7 @@ pub(crate) fn check_strangers_refused(fleet: &Fleet, address: &str) -> Result<()
     };
     for (address, wanted) in [
         (address, "can't connect to mfsmaster"),
-        (saved_clusters::NODE_ADDRESSES[0], "ermission denied"),
+        (saved_clusters::NODE_ADDRESSES[0], "assword is needed"),
     ] {
         let node = fleet.node(address);
         node.run(&format!(
@@ -319,7 +318,10 @@ pub(crate) fn check_strangers_refused(fleet: &Fleet, address: &str) -> Result<()
             mount(address)
         ))?;
 
-        let refusal = node.run(&format!("if {}; then exit 1; fi", mount(STRANGER_ADDRESS)))?;
+        let refusal = node.run(&format!(
+            "if {} -o mfscfgfile=/dev/null; then exit 1; fi",
+            mount(STRANGER_ADDRESS)
+        ))?;
         ensure!(
             refusal.contains(wanted),
             "a stranger at {STRANGER_ADDRESS} on {address}: found {refusal:?}, wanted {wanted:?}"

@@ -11,7 +11,7 @@ use cias_site::installed;
 use super::Rack;
 use crate::net::LabNetwork;
 
-/// The lab's address in the nodes' network, the only network that the Master's firewall admits.
+/// The lab's address in the nodes' network, which a rack's site names in `moosefs.clients`.
 pub(crate) const METADATA_CLIENT_ADDRESS: &str = "10.254.255.254";
 
 /// Gives the lab its [`METADATA_CLIENT_ADDRESS`].

@@ -86,6 +86,12 @@ pub(crate) fn postpone_backups(site: &mut DocumentMut) {
     }
 }
 
+/// Whether the site has `moosefs.closed`, which releases up to 0.3.0 do not know.
+fn decides_storage_access(site: &DocumentMut) -> bool {
+    site.get("moosefs")
+        .is_some_and(|section| section.get("closed").is_some())
+}
+
 /// Servers on one segment.
 pub(crate) struct Rack<'n> {
     /// The servers, in the order of [`NODE_NAMES`] once they are a cluster.
@@ -122,6 +128,10 @@ impl<'n> Rack<'n> {
         // Earlier releases do not have this section.
         if site.contains_key("power") {
             site["power"]["targets"] = value(toml_edit::Array::from_iter([INTERNET_ADDRESS]));
+        }
+        if decides_storage_access(&site) {
+            site["moosefs"]["clients"] =
+                value(toml_edit::Array::from_iter([METADATA_CLIENT_ADDRESS]));
         }
         Self::with_site(lab, net, name, image, site)
     }
@@ -381,6 +391,8 @@ impl<'n> Rack<'n> {
         let is_set_aside =
             line.contains("cias revert") && self.count_mails(&["has set the disks of guest"]) > 0;
         let is_old_mount = line.contains("mounted by an earlier release") && self.has_old_mounts;
+        let is_old_site =
+            line.contains("the storage is open") && !decides_storage_access(&self.site);
         let is_own_moosefs = line.starts_with("note: your own MooseFS")
             && self.lab.base.variant == ImageVariant::OwnStorage;
         let is_verdict = line.starts_with("nothing is wrong") || line.starts_with("pending: ");
@@ -393,6 +405,7 @@ impl<'n> Rack<'n> {
             || is_copying
             || is_set_aside
             || is_old_mount
+            || is_old_site
             || is_own_moosefs
     }
 

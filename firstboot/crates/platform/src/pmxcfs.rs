@@ -99,6 +99,7 @@ pub mod cias {
     pub const ACKNOWLEDGED_WARNINGS: &str = "/etc/pve/priv/cias/health/acknowledged";
     pub const OWED_BACKUPS_DIR: &str = "/etc/pve/priv/cias/health/backups";
     pub const CHUNKSERVER_AUTH: &str = "/etc/pve/priv/cias/chunkserver-auth";
+    pub const OPEN_MOUNTS_DIR: &str = "/etc/pve/priv/cias/open-mounts";
     pub const MOOSEFS_CREATED: &str = "/etc/pve/priv/cias/moosefs-founded";
 
     pub const FORMER_KEYS: &str = "/etc/pve/priv/cias/former-keys";

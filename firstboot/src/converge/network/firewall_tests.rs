@@ -203,3 +203,44 @@ fn a_lan_that_may_mount_as_a_whole_does_not_get_the_web_view() {
         });
     });
 }
+
+#[test]
+fn closed_storage_admits_only_nodes_and_named_clients_until_it_is_opened() {
+    cias_host::needs_root!();
+    on_master(|system| {
+        let site = example_with(&format!(
+            "[moosefs]\nclosed = true\nclients = ['{ADMIN}']\n[gateway]\nkind = 'appliance'\n\
+             proxmox_address = '192.0.2.102'\nnetmask = '255.255.255.0'\ngateway = '192.0.2.1'\n"
+        ));
+        let member = ClusterPeer {
+            name: "by-hand".to_owned(),
+            address: NODE_BY_HAND.parse().unwrap(),
+            keys: None,
+            in_maintenance: false,
+        };
+        peers::save(&system.root, &[member]).unwrap();
+
+        firewall::apply(system, &site).unwrap();
+        on_client(|| {
+            assert_eq!(closed_ports(NODE_BY_HAND, VIP), [0; 0]);
+            assert_eq!(closed_ports(NODE_BY_HAND, WAN), ALL);
+            assert_eq!(closed_ports(ADMIN, VIP), [9423, 9424, 9425]);
+            assert_eq!(closed_ports(GUEST, VIP), ALL);
+            let all_but_failover = [9419, 9420, 9421, 9422, 9423, 9425];
+            assert_eq!(closed_ports(NODE, VIP), all_but_failover, "a free address");
+            for through_gateway in [GATEWAY, OUTSIDER] {
+                assert_eq!(closed_ports(through_gateway, VIP), ALL_BUT_WEB_VIEW);
+            }
+        });
+        for change in ["iptables -F FORWARD", "iptables -F cias-forward"] {
+            assert!(!firewall::is_due(system, &site).unwrap());
+            shell(change);
+            assert!(firewall::is_due(system, &site).unwrap(), "{change}");
+            firewall::apply(system, &site).unwrap();
+        }
+
+        firewall::apply(system, &example_with("")).unwrap();
+        assert!(!shell("iptables -S").contains("-A cias-forward"));
+        on_client(|| assert_eq!(closed_ports(NODE, VIP), [0; 0]));
+    });
+}

@@ -4,6 +4,7 @@
 //! `cias run` applies them before the storage starts. The agent repeats that, which covers an
 //! upgrade, a new member and an `iptables -F`.
 
+mod admitted_nodes;
 mod firewall;
 #[cfg(test)]
 mod firewall_tests;
@@ -12,6 +13,8 @@ mod resolver;
 mod sshd;
 
 use std::cell::RefCell;
+use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
@@ -26,6 +29,9 @@ use crate::state::step::{Step, StepFinding};
 
 /// How often the agent checks the settings.
 pub(crate) const CHECK_INTERVAL: Duration = Duration::from_secs(30);
+
+/// How often the agent looks for a node that has joined or left a cluster with closed storage.
+pub(crate) const ADMISSION_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Keeps the agent and `cias run` from applying a setting at the same time.
 const NETWORK_LOCK_FILE: &str = "/run/cias/network.lock";
@@ -175,6 +181,18 @@ pub(crate) fn apply_due_settings(root: &Sysroot) -> Result<()> {
         bail!("{}", warnings.join("; "));
     }
     Ok(())
+}
+
+/// Updates the firewall if the nodes are no longer the `known` ones. After a failure the regular
+/// check tries again.
+pub(crate) fn admit_current_nodes(root: &Sysroot, known: &mut BTreeSet<Ipv4Addr>) -> Result<()> {
+    admitted_nodes::learn(root)?;
+    let current = admitted_nodes::addresses(root);
+    if current == *known {
+        return Ok(());
+    }
+    *known = current;
+    apply_due_settings(root)
 }
 
 #[cfg(test)]

@@ -21,6 +21,7 @@ mod publish;
 mod recovery;
 mod site_file;
 mod storage;
+mod storage_access;
 
 use std::time::Duration;
 
@@ -401,6 +402,9 @@ pub fn run(root: &Sysroot, should_fix: bool, is_patient: bool) -> Result<Diagnos
         if should_fix {
             fix_all(system, &site, pace, &mut diagnosis)?;
         }
+        diagnosis
+            .findings
+            .extend(storage_access::findings(root, &site, pace)?);
         Ok(diagnosis)
     })
 }

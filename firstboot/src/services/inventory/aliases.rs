@@ -82,6 +82,18 @@ pub(crate) fn create_links(root: &Sysroot, directory: &str) -> Result<()> {
     Ok(())
 }
 
+/// The paths of the links in `directory` that are as [`create_links`] made them.
+pub(crate) fn existing_links(root: &Sysroot, directory: &str) -> Vec<String> {
+    let mut paths = Vec::new();
+    for (name, target) in links() {
+        let path = format!("{directory}/{name}");
+        if std::fs::read_link(root.path(&path)).is_ok_and(|found| found == Path::new(target)) {
+            paths.push(path);
+        }
+    }
+    paths
+}
+
 #[cfg(test)]
 mod tests {
     use cias_host::testing::Tree;

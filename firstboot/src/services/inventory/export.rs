@@ -180,6 +180,8 @@ pub(crate) struct InventoryFiles {
     guest_list: String,
     /// Whether `MooseFS` is mounted, with a disk and free space, so that the shared directory takes files.
     pub(crate) has_shared_dir: bool,
+    /// Closed storage has no links, because root must not run what a writer could replace.
+    wants_shared_links: bool,
     /// The paths that must not be read, because that would wait until a lost copy returns.
     damaged: Vec<String>,
 }
@@ -215,6 +217,7 @@ impl InventoryFiles {
             network_conf,
             guest_list,
             has_shared_dir,
+            wants_shared_links: !site.moosefs.is_closed(),
             damaged,
         })
     }
@@ -278,9 +281,13 @@ impl InventoryFiles {
                 todo.push(format!("write {path}"));
             }
         }
-        if self.has_shared_dir {
+        if self.has_shared_dir && self.wants_shared_links {
             for (path, target) in aliases::missing_links(root, SHARED_INVENTORY_DIR) {
                 todo.push(format!("link {path} to {target}"));
+            }
+        } else if self.has_shared_dir {
+            for path in aliases::existing_links(root, SHARED_INVENTORY_DIR) {
+                todo.push(format!("remove the link {path}"));
             }
         }
         todo
@@ -291,7 +298,13 @@ impl InventoryFiles {
         files::create_dir(&root.path(LOCAL_INVENTORY_DIR), 0o755)?;
         if self.has_shared_dir {
             files::create_dir(&root.path(SHARED_INVENTORY_DIR), 0o755)?;
-            aliases::create_links(root, SHARED_INVENTORY_DIR)?;
+            if self.wants_shared_links {
+                aliases::create_links(root, SHARED_INVENTORY_DIR)?;
+            } else {
+                for path in aliases::existing_links(root, SHARED_INVENTORY_DIR) {
+                    files::remove(&root.path(&path))?;
+                }
+            }
         }
         for (path, text) in self.readable_files() {
             files::write_if_changed(&root.path(&path), files::encode_lossless(text), 0o644)?;

@@ -8,10 +8,14 @@ use serde_json::{Value, json};
 use super::config_file::{ConfigFile, MFS_CONFIG_DIR};
 use super::data_disks::{DataDisk, DiskAccess};
 use super::dialect::Dialect;
+use super::password::{CLIENTS_DIRECTORY, MountPassword};
 use super::{MASTER_HOSTNAME, MFS_DATA_DIR, MFS_USER, auth, quorum, retention};
 
 /// While this file exists, the chunks of all disks of this node are copied to other nodes.
 pub(crate) const DRAIN_MARKER: &str = "/var/lib/cias/draining";
+
+/// The largest file of its configuration that version 4 sends without a login (docs/dev/storage.md).
+pub(super) const MAX_REVEALED_BYTES: usize = 65_535;
 
 const MIB: u64 = 1 << 20;
 
@@ -126,6 +130,24 @@ pub fn render_config(
         "back_logs": retention::BACK_LOGS,
     });
     render(file.name(), template(file), values)
+}
+
+/// Renders the `mfsexports.cfg` that asks for a password.
+pub(super) fn render_closed_exports(dialect: &dyn Dialect, site: &Site) -> Result<String> {
+    let template = include_str!("../../../../overlay/templates/mfsexports-closed.cfg.j2");
+    let values = json!({
+        "export": dialect.export_options(),
+        "node_password": MountPassword::Node.of(site)?,
+        "client_password": MountPassword::Client.of(site)?,
+        "clients_directory": CLIENTS_DIRECTORY,
+    });
+    let mut text = render(ConfigFile::Exports.name(), template, values)?;
+
+    let padding = "#".repeat(99) + "\n";
+    while text.len() <= MAX_REVEALED_BYTES {
+        text.push_str(&padding);
+    }
+    Ok(text)
 }
 
 #[cfg(test)]

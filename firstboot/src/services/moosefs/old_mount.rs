@@ -1,5 +1,5 @@
-//! Mounts that were made before an upgrade. Their options and their program can only be changed by
-//! mounting again, which is never done under a guest.
+//! Mounts that were made before an upgrade, or before the storage was closed. Their options and their
+//! program can only be changed by mounting again, which is never done under a guest.
 
 use std::collections::BTreeSet;
 
@@ -8,9 +8,9 @@ use cias_host::system::Sysroot;
 use cias_host::{files, mounts, proc_link};
 use cias_platform::guests::local::VM_PID_DIR;
 
-use super::detect;
 use super::dialect::Dialect;
 use super::mount_point::{MFS_MOUNT_POINT, MountState, mount_state};
+use super::{detect, open_mounts};
 use crate::state::runtime;
 
 /// The option that makes a mount wait like a hard NFS mount. Retries are up to 10 s apart, and
@@ -69,7 +69,8 @@ pub(super) fn mark_busy(root: &Sysroot) -> Result<()> {
 
 /// Whether the mount is old and can be replaced without disturbing anybody.
 pub(crate) fn can_be_replaced(root: &Sysroot) -> bool {
-    flaw(root).is_some() && !root.exists(BUSY_MOUNT_MARKER) && mount_users(root).is_empty()
+    let is_old = flaw(root).is_some() || open_mounts::predates_password(root);
+    is_old && !root.exists(BUSY_MOUNT_MARKER) && mount_users(root).is_empty()
 }
 
 /// A warning that names the guests at risk, if the mount is old and cannot be replaced now.

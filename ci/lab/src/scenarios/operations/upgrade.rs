@@ -364,6 +364,7 @@ fn install_by_hand(rack: &Rack, index: usize) -> Result<()> {
 /// The nodes are healthy, and have what a new installation would have.
 fn check_upgraded(rack: &Rack) -> Result<()> {
     rack.wait_until_healthy(3)?;
+    rack.servers[0].run_expecting("cias doctor --patient", 1, &["the storage is open"])?;
     rack.wait_on(
         0,
         &format!("[ $(cias status | grep -c ' online  *{TODAYS_VERSION}$') = 3 ]"),

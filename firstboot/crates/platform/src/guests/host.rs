@@ -37,6 +37,9 @@ pub trait GuestHost: Sync {
     /// Whether CIAS looks for a guest's logical volumes, and sets them aside, as it does files.
     fn manages_logical_volumes(&self) -> bool;
 
+    /// Whether a guest's configuration can name a script on a storage, which root then runs.
+    fn runs_hook_scripts(&self) -> bool;
+
     /// The keys of a guest that may tie it to its node, because we do not know them.
     fn unknown_keys(&self, settings: &GuestSettings) -> Vec<String>;
 }
@@ -77,6 +80,10 @@ impl GuestHost for Pve3Guests {
     }
 
     fn manages_logical_volumes(&self) -> bool {
+        false
+    }
+
+    fn runs_hook_scripts(&self) -> bool {
         false
     }
 
@@ -135,6 +142,10 @@ impl GuestHost for Pve9Guests {
     }
 
     fn manages_logical_volumes(&self) -> bool {
+        true
+    }
+
+    fn runs_hook_scripts(&self) -> bool {
         true
     }
 

@@ -127,6 +127,7 @@ pub(super) const MFSMOUNT: ProgramSpec = ProgramSpec {
             "mfswritecachesize",
             "mfsfsyncmintime",
             "direct_enable",
+            "noexec",
         ],
     )],
     source: "MF mfsmount/main.c, read; `mfsfsyncmintime`: 3.0 and 4; `direct_enable`: the shipped 4 (facts.md 18)",

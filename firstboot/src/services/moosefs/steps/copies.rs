@@ -16,6 +16,7 @@ use super::super::{goal, metadata, trash_time};
 use super::daemons::wants_chunkserver;
 use super::mount::{is_mount_dead, wait_for_metadata_server};
 use super::{MooseFsStep, StepContext, first_disk, retry};
+use crate::services::moosefs::password::CLIENTS_DIRECTORY;
 use crate::services::moosefs::protocol;
 use crate::state::role::MasterRole;
 use crate::state::step::StepFinding;
@@ -83,7 +84,9 @@ fn plan(node: &StepContext, dialect: &dyn Dialect, system: &System) -> Result<Ve
     }
 
     if node.role.is_master() {
-        for name in TOP_DIRECTORIES {
+        let has_clients = !node.site.moosefs.clients.is_empty();
+        let for_clients = has_clients.then_some(CLIENTS_DIRECTORY);
+        for name in TOP_DIRECTORIES.into_iter().chain(for_clients) {
             if !system.root.exists(&format!("{MFS_MOUNT_POINT}/{name}")) {
                 actions.push(Action::CreateDirectory(name));
             }

@@ -6,16 +6,20 @@ use anyhow::{Context, Result};
 use cias_host::files;
 use cias_host::system::{Sysroot, System};
 use cias_platform::init;
+use cias_site::Site;
 use nix::unistd::geteuid;
 
 use super::super::account::{daemon_account, is_owned_by};
-use super::super::auth;
-use super::super::conf::{DRAIN_MARKER, keep_disks_limited, render_config};
+use super::super::conf::{
+    DRAIN_MARKER, MAX_REVEALED_BYTES, keep_disks_limited, render_closed_exports, render_config,
+};
 use super::super::config_file::{ConfigFile, GENERATED_HEADER, MFS_CONFIG_DIR};
 use super::super::daemon::MfsDaemon;
 use super::super::data_disks::{DiskAccess, mounted_data_disks};
 use super::super::dialect::Dialect;
 use super::super::parse::normalized_lines;
+use super::super::password::{self, MountPassword};
+use super::super::{auth, open_mounts};
 use super::{MooseFsStep, StepContext};
 use crate::services::disks::ownership::remember_configured_disks;
 use crate::services::disks::record::{DiskRecord, MountState};
@@ -27,7 +31,7 @@ use crate::state::step::StepFinding;
 /// The mode of a file without a secret.
 const PUBLIC_MODE: u32 = 0o644;
 
-/// The mode of a file with the authentication code. The daemons reload it after dropping root
+/// The mode of a file with a code or a password. The daemons reload it after dropping root
 /// privileges, so their group must be able to read it.
 const SECRET_MODE: u32 = 0o640;
 
@@ -38,6 +42,7 @@ enum Action {
     DisableInitScript(&'static str),
     SetAside(ConfigFile),
     Write(ConfigFile, String),
+    UpdatePassword(MountPassword),
 }
 
 impl Action {
@@ -53,10 +58,11 @@ impl Action {
                 format!("rename {0}, which is not ours, to {0}.before", file.path())
             }
             Self::Write(file, _) => format!("write {}", file.path()),
+            Self::UpdatePassword(password) => format!("update the password in {}", password.file()),
         }
     }
 
-    fn apply(&self, system: &System) -> Result<()> {
+    fn apply(&self, system: &System, site: &Site) -> Result<()> {
         let root = &system.root;
         match self {
             Self::KeepChunks(point) => {
@@ -65,6 +71,12 @@ impl Action {
             }
             Self::DisableInitScript(script) => init::forbid(system, script),
             Self::SetAside(file) => owned_file::set_aside(root, &file.path()),
+            Self::UpdatePassword(password) => {
+                if site.moosefs.is_closed() {
+                    open_mounts::remember_open_mount(root)?;
+                }
+                password.update_file(root, site)
+            }
             Self::Write(file, text) => {
                 if *file == ConfigFile::Disks {
                     remember_configured_disks(root)?;
@@ -75,7 +87,7 @@ impl Action {
                 }
 
                 let path = file.path();
-                if auth::parse_auth_code(text).is_none() {
+                if !has_secret(text) {
                     return owned_file::write(root, &path, text, PUBLIC_MODE);
                 }
                 owned_file::write(root, &path, text, SECRET_MODE)?;
@@ -85,7 +97,11 @@ impl Action {
     }
 }
 
-/// The owner and group of a file with the code: root, who runs this program, and the daemons'
+fn has_secret(text: &str) -> bool {
+    auth::parse_auth_code(text).is_some() || password::is_in_exports(text)
+}
+
+/// The owner and group of a file with a secret: root, who runs this program, and the daemons'
 /// group.
 fn secret_owner(root: &Sysroot) -> Result<(u32, u32)> {
     Ok((geteuid().as_raw(), daemon_account(root)?.1))
@@ -93,7 +109,7 @@ fn secret_owner(root: &Sysroot) -> Result<(u32, u32)> {
 
 /// Whether `file` has the owner and mode that its `text` requires.
 fn has_right_access(root: &Sysroot, file: ConfigFile, text: &str) -> Result<bool> {
-    if auth::parse_auth_code(text).is_none() {
+    if !has_secret(text) {
         return Ok(true);
     }
     let path = file.path();
@@ -134,15 +150,20 @@ fn plan(node: &StepContext, dialect: &dyn Dialect, system: &System) -> Result<Ve
     }
 
     let requires_auth = auth::is_required(&system.root);
+    let requires_password = open_mounts::is_password_required(&system.root, &node.site)?;
     for file in ConfigFile::ALL {
-        let mut wanted = render_config(
-            dialect,
-            file,
-            &node.site,
-            &node.identity,
-            &disks,
-            requires_auth,
-        )?;
+        let mut wanted = if file == ConfigFile::Exports && requires_password {
+            render_closed_exports(dialect, &node.site)?
+        } else {
+            render_config(
+                dialect,
+                file,
+                &node.site,
+                &node.identity,
+                &disks,
+                requires_auth,
+            )?
+        };
         let existing = if system.root.exists(&file.path()) {
             Some(system.root.read_text(&file.path())?)
         } else {
@@ -162,13 +183,28 @@ fn plan(node: &StepContext, dialect: &dyn Dialect, system: &System) -> Result<Ve
 
         let is_current =
             is_ours && existing.as_deref().map(normalized_lines) == Some(normalized_lines(&wanted));
-        if is_current && has_right_access(&system.root, file, &wanted)? {
+        let lacks_padding = existing
+            .as_ref()
+            .is_some_and(|text| password::is_in_exports(text) && text.len() <= MAX_REVEALED_BYTES);
+        if is_current && !lacks_padding && has_right_access(&system.root, file, &wanted)? {
             continue;
         }
         if existing.is_some() && !is_ours {
             actions.push(Action::SetAside(file));
         }
         actions.push(Action::Write(file, wanted));
+    }
+
+    // A takeover mounts with this node's password, which must exist while its exports ask for it.
+    let position = if node.site.moosefs.is_closed() {
+        0
+    } else {
+        actions.len()
+    };
+    for password in MountPassword::ALL {
+        if !password.is_file_current(&system.root, &node.site)? {
+            actions.insert(position, Action::UpdatePassword(password));
+        }
     }
     Ok(actions)
 }
@@ -201,7 +237,9 @@ impl MooseFsStep for WriteConfig {
         system: &System,
     ) -> Result<Vec<String>> {
         for action in plan(node, dialect, system)? {
-            action.apply(system).with_context(|| action.describe())?;
+            action
+                .apply(system, &node.site)
+                .with_context(|| action.describe())?;
         }
         Ok(Vec::new())
     }

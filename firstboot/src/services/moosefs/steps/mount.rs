@@ -12,7 +12,7 @@ use cias_platform::init;
 
 use super::super::dialect::Dialect;
 use super::super::mount_point::{self, MFS_MOUNT_POINT, MountState, mount_state};
-use super::super::{MASTER_HOSTNAME, direct_io, old_mount};
+use super::super::{MASTER_HOSTNAME, direct_io, noexec, old_mount, open_mounts};
 use super::{MooseFsStep, StepContext, protect, require_master_hostname, retry};
 use crate::services::moosefs::protocol;
 use crate::state::step::StepFinding;
@@ -35,7 +35,7 @@ pub(super) fn is_mount_dead(node: &StepContext, system: &System) -> bool {
         && node.probe.is_mount_dead(&system.root.path(MFS_MOUNT_POINT))
 }
 
-/// Whether a mount of an earlier release can be replaced now. Without a metadata server it
+/// Whether an old mount can be replaced now. Without a metadata server it
 /// could not be mounted again.
 fn can_replace_old_mount(node: &StepContext, system: &System) -> bool {
     old_mount::can_be_replaced(&system.root)
@@ -77,8 +77,10 @@ fn mount(node: &StepContext, dialect: &dyn Dialect, system: &System) -> Result<(
     let mut options = vec![common.as_str(), old_mount::RETRY_FOREVER];
     options.extend(dialect.mount_options());
     options.extend(direct_io::mount_option(&system.root, dialect));
+    options.extend(noexec::mount_option(&system.root, &node.site));
     let options = options.join(",");
 
+    open_mounts::forget_open_mount(&system.root)?;
     old_mount::mark_current(&system.root, dialect)?;
     let path = system.root.path(MFS_MOUNT_POINT).display().to_string();
     let command = Command::new("mfsmount").args([&path, "-o", &options]);
@@ -115,9 +117,13 @@ impl MooseFsStep for MountMooseFs {
                 )));
             }
             MountState::MooseFs if can_replace_old_mount(node, system) => {
+                let reason = if open_mounts::predates_password(&system.root) {
+                    "it was mounted without a password"
+                } else {
+                    "an earlier release has mounted it"
+                };
                 return Ok(StepFinding::todo(format!(
-                    "mount {MFS_MOUNT_POINT} again, which nothing uses now, because an earlier \
-                     release has mounted it"
+                    "mount {MFS_MOUNT_POINT} again, which nothing uses now, because {reason}"
                 )));
             }
             MountState::MooseFs => {

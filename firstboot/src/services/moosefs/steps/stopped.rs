@@ -7,7 +7,7 @@ use cias_site::{NodeIdentity, Site};
 
 use super::{MooseFsStep, StepContext, daemons, first_disk, mount};
 use crate::services::moosefs::daemon::{MfsDaemon, services_were_stopped};
-use crate::services::moosefs::{detect, protocol};
+use crate::services::moosefs::{detect, open_mounts, protocol};
 use crate::state::role::MasterRole;
 
 /// Describes the work needed to bring back each stopped daemon and a lost mount. Empty if all
@@ -45,6 +45,9 @@ pub(super) fn repairs_for(node: &StepContext, system: &System) -> Result<Vec<Str
         // This reads `/etc/pve`, which must not hold up a repair.
         if repairs.is_empty() && first_disk::has_arrived(node, dialect, system)? {
             repairs.push(first_disk::USE_FIRST_DISK.to_owned());
+        }
+        if repairs.is_empty() && open_mounts::are_exports_outdated(&system.root, &node.site)? {
+            repairs.push("update whether mounts need a password".to_owned());
         }
     }
     Ok(repairs)
