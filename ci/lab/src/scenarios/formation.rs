@@ -137,7 +137,13 @@ fn silent_ports(lab: &Lab) -> Result<()> {
         boots.iter().sum::<u32>() == 4,
         "found {boots:?} boots, wanted one reboot"
     );
-    rack.retry(|| rack.check_storage())?;
+    // A chunkserver refuses a disk with the id of another file system.
+    rack.wait_on_each("[ -s /data/disk1/.metaid ]")?;
+    let read_id = "od -An -tx1 /data/disk1/.metaid";
+    let id = rack.servers[2].run(read_id)?;
+    for index in [0, 1] {
+        rack.servers[index].run_expecting(read_id, 0, &[&id])?;
+    }
     rack.wait_on_each("hostname | dd of=/mnt/mfs/a/$HOSTNAME conv=fsync")?;
     rack.wait_on_each("[ ! -e /var/lib/cias/join-key ] && ! cias status | grep 'another founder'")?;
     // The bundles of the cluster that was given up would confuse a recovery.
