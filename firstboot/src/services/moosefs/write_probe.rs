@@ -72,7 +72,10 @@ pub(crate) fn run(root: &Sysroot, is_dry_run: bool) -> Result<()> {
     )
 }
 
-/// Writes in place, because a replaced file would go to the trash.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "a replaced file would go to the trash"
+)]
 fn write_and_empty(path: &Path, bytes: &[u8]) -> Result<()> {
     let write = |mut file: File| {
         let written = file.write_all(bytes).and_then(|()| file.sync_all());
