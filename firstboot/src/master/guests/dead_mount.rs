@@ -79,9 +79,9 @@ fn ha_vms_without_disks(root: &Sysroot) -> Result<Vec<(u32, Pid)>> {
     Ok(vms)
 }
 
-/// Whether all disks are on the dead mount. With a disk elsewhere the VM may still do useful work, and
-/// with a lock it would not start again. `is_lost` takes the kernel's name for a file on a detached
-/// mount, which lacks the mount point.
+/// Whether all disks are on the dead mount. With a disk elsewhere or a device of the node the VM may
+/// still do useful work, and with a lock it would not start again. `is_lost` takes the kernel's name
+/// for a file on a detached mount, which lacks the mount point.
 fn is_beyond_use(guest: &GuestConfig, is_lost: impl Fn(&Path) -> bool) -> bool {
     // The TPM's state is open in another process.
     let disks = guest
@@ -98,7 +98,15 @@ fn is_beyond_use(guest: &GuestConfig, is_lost: impl Fn(&Path) -> bool) -> bool {
         .collect();
 
     let paths = detached_paths.unwrap_or_default();
-    guest.lock.is_empty() && !paths.is_empty() && paths.iter().all(|path| is_lost(path))
+    let has_device = guest.is_bound_to_node
+        || guest
+            .passthrough_keys
+            .iter()
+            .any(|key| !key.starts_with("serial"));
+    guest.lock.is_empty()
+        && !has_device
+        && !paths.is_empty()
+        && paths.iter().all(|path| is_lost(path))
 }
 
 /// A mount that was only detached still works, so the path alone proves nothing.
@@ -131,6 +139,7 @@ mod tests {
             (format!("{lost}\\nvirtio1: a_mfs:101/new.raw"), false),
             (format!("{lost}\\nvirtio1: ceph:vm-101-disk-0"), false),
             (format!("{lost}\\nlock: backup"), false),
+            (format!("{lost}\\nhostpci0: 01:00.0"), false),
             ("memory: 32".to_owned(), false),
         ] {
             let file = GuestKind::Vm.config_file("m", 101);
