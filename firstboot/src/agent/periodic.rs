@@ -289,8 +289,9 @@ fn run_due_hooks(root: &Sysroot) -> Result<()> {
     Ok(())
 }
 
-/// Starts `cias run` when a package mismatch has changed or ended, or when the node can take the
-/// cluster's site file. The agent repeats an unfinished run anyway.
+/// Starts `cias run` when a package mismatch has changed or ended, when the node can take the
+/// cluster's site file, or when the VIP belongs on another interface. The agent repeats an unfinished
+/// run anyway.
 fn catch_up_with_cluster(root: &Sysroot) -> Result<()> {
     let is_done = NodeStatus::from_journal(&journal::read(root)?.unwrap_or_default(), false).state
         == OverallState::Done;
@@ -304,7 +305,7 @@ fn catch_up_with_cluster(root: &Sysroot) -> Result<()> {
     let identity = journal::read_identity(root)?;
     let packages = ComparePackages::new(&identity).check(&system)?;
     let site_file = TakeSiteFile::new(&identity).check(&system)?;
-    if packages.todo.is_empty() && site_file.todo.is_empty() {
+    if packages.todo.is_empty() && site_file.todo.is_empty() && !hidden_vip::must_move(root) {
         return Ok(());
     }
     run_subcommand(&["run", "--stage", journal::PROVISION_STAGE])

@@ -12,7 +12,6 @@ use cias_site::Site;
 use super::backoff::Backoff;
 use crate::converge::provision;
 use crate::services::guests;
-use crate::services::keepalived::hidden_vip;
 use crate::services::moosefs::steps;
 use crate::state::engine;
 use crate::state::journal::{self, JournalState};
@@ -73,7 +72,6 @@ impl Supervisor {
         let system = System::new(self.root.clone(), &runner);
         let master_role = MasterRole::of(&self.root, Some(role));
         let mut lost = steps::needed_repairs(&self.site, identity, master_role, &system)?;
-        lost.extend(hidden_vip::needed_move(&self.root));
         if master_role == MasterRole::Elected && liveness::is_writable(&self.root) {
             lost.extend(master_steps_not_yet_run(&self.site, &state, master_role));
         }

@@ -62,10 +62,9 @@ fn configured_interface(root: &Sysroot) -> Option<VipInterface> {
     }
 }
 
-/// What `cias run` has to do, if keepalived is configured with the wrong interface.
-pub(crate) fn needed_move(root: &Sysroot) -> Option<String> {
-    let wanted = wanted_interface(root);
-    (configured_interface(root)? != wanted).then(|| format!("move the VIP to {}", wanted.name()))
+/// Whether keepalived is configured with the wrong interface.
+pub(crate) fn must_move(root: &Sysroot) -> bool {
+    configured_interface(root).is_some_and(|configured| configured != wanted_interface(root))
 }
 
 /// Call this before a reload, because keepalived refuses a configuration with a missing interface.
@@ -140,13 +139,13 @@ mod tests {
                 &root.path(KEEPALIVED_CONF),
                 format!("{GENERATED_HEADER}\n{VIP}/32 dev cias-vip no_track"),
             );
-            assert_eq!(needed_move(&root), None);
+            assert!(!must_move(&root));
 
             put(
                 &root.path(&format!("/proc/sys/net/ipv4/conf/{name}/arp_ignore")),
                 "1",
             );
-            assert_eq!(needed_move(&root).unwrap(), "move the VIP to vmbr0");
+            assert!(must_move(&root));
         }
     }
 }
