@@ -101,6 +101,7 @@ const ON_BOTH_PLATFORMS: &[&str] = &[
     "join-master-cut",
     "power-flicker",
     "mount-hangs",
+    "closed-storage",
     "master-dies",
     "master-cut-off",
     "remove-dead",

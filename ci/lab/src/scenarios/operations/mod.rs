@@ -2,6 +2,7 @@
 
 mod address_range;
 mod broken_cluster;
+mod closed_storage;
 mod database_guest;
 mod day_two;
 mod declared_storage;
@@ -246,6 +247,12 @@ pub(crate) const ALL: &[Scenario] = &[
         power_cuts::master_during_join,
         "the Master loses power during a join: both recover, and nobody is there twice"
     ),
+    Scenario {
+        name: "closed-storage",
+        description: "open storage is closed while guests write, and then admits only its nodes and a named client",
+        image: ImageVariant::Services,
+        run: closed_storage::run,
+    },
     scenario!(
         "mount-hangs",
         2,
