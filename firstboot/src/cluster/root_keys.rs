@@ -1,14 +1,16 @@
 //! Keeps the keys that `pvecm` would lose. In a join it replaces root's `authorized_keys` by a link to
-//! the cluster's file, and what was in the node's own database is gone (docs/dev/facts.md 16).
+//! the cluster's file, and what was in the node's own database is gone (docs/dev/facts.md 16). Also
+//! adds the keys that a site gains.
 
 use anyhow::Result;
+use cias_host::ssh_keys::PublicKeyLine;
 use cias_host::system::Sysroot;
 use cias_host::{files, ssh_keys};
 use cias_platform::pmxcfs;
 
 use super::peers::NodeSshKeys;
 
-const ROOT_AUTHORIZED_KEYS: &str = "/root/.ssh/authorized_keys";
+pub(crate) const ROOT_AUTHORIZED_KEYS: &str = "/root/.ssh/authorized_keys";
 
 /// The copy of root's keys from before this node was in a cluster.
 const BACKUP_FILE: &str = "/var/lib/cias/authorized_keys.before";
@@ -35,22 +37,61 @@ pub(crate) fn has_backup(root: &Sysroot) -> bool {
 /// Adds the backed-up keys to the file that sshd reads now. The backup stays.
 pub(crate) fn restore(root: &Sysroot) -> Result<()> {
     let backup = files::read_editable(&root.path(BACKUP_FILE))?.unwrap_or_default();
+    authorize(root, &backup)
+}
+
+/// The file that sshd reads now: the cluster's, or root's own.
+fn active_file(root: &Sysroot) -> &'static str {
     let is_shared = pmxcfs::is_mounted(root)
         && std::fs::read_link(root.path(ROOT_AUTHORIZED_KEYS))
             .is_ok_and(|target| target.ends_with("priv/authorized_keys"));
-    let path = root.path(if is_shared {
+    if is_shared {
         pmxcfs::AUTHORIZED_KEYS
     } else {
         ROOT_AUTHORIZED_KEYS
-    });
+    }
+}
+
+/// The keys of `new` that are neither in `old` nor in root's file. So a key that the administrator
+/// has deleted there, restricted or commented out stays that way.
+pub(crate) fn missing_keys<'k>(
+    root: &Sysroot,
+    old: &[String],
+    new: &'k [String],
+) -> Result<Vec<&'k str>> {
+    let current = files::read_editable(&root.path(active_file(root)))?.unwrap_or_default();
+    let known = current + &old.join("\n");
+    let is_missing =
+        |line: &&str| PublicKeyLine::parse(line).is_some_and(|key| !known.contains(key.material));
+    Ok(new.iter().map(String::as_str).filter(is_missing).collect())
+}
+
+/// Names a key by its type and its end, which is usually its comment.
+pub(crate) fn describe_key(line: &str) -> String {
+    let Some(key) = PublicKeyLine::parse(line) else {
+        return line.to_owned();
+    };
+    let end = key
+        .material
+        .get(key.material.len().saturating_sub(8)..)
+        .unwrap_or_default();
+    format!("{} ...{end} {}", key.kind, key.comment)
+        .trim_end()
+        .to_owned()
+}
+
+/// Adds `lines` to the file that sshd reads now.
+pub(crate) fn authorize(root: &Sysroot, lines: &str) -> Result<()> {
+    let file = active_file(root);
+    let path = root.path(file);
     let current = files::read_editable(&path)?.unwrap_or_default();
-    let text = ssh_keys::merge_authorized_keys(&current, &backup);
+    let text = ssh_keys::merge_authorized_keys(&current, lines);
     if text == current {
         return Ok(());
     }
 
     let bytes = files::encode_lossless(&text);
-    if is_shared {
+    if file == pmxcfs::AUTHORIZED_KEYS {
         pmxcfs::write_shared(&path, bytes)
     } else {
         files::write(&path, bytes, 0o600)
@@ -127,6 +168,17 @@ mod tests {
                 format!("{before}{added}")
             );
         }
+    }
+
+    #[test]
+    fn a_key_that_was_deleted_restricted_or_commented_out_is_not_missing() {
+        let tree = Tree::from_text("/root/.ssh/authorized_keys = no-pty ssh-rsa LIMITED\n");
+        let root = tree.root();
+        authorize(&root, "# ssh-rsa OFF").unwrap();
+
+        let old = ["ssh-rsa DELETED with another comment".to_owned()];
+        let new = ["LIMITED", "OFF", "DELETED", "NEW"].map(|key| format!("ssh-rsa {key} a"));
+        assert_eq!(missing_keys(&root, &old, &new).unwrap(), ["ssh-rsa NEW a"]);
     }
 
     #[test]

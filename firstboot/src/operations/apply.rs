@@ -20,6 +20,7 @@ use super::request::{self, SiteDifference};
 use crate::cluster::enrol::site_copy;
 use crate::cluster::networks;
 use crate::cluster::peers::{self, ClusterPeer};
+use crate::cluster::root_keys::{self, ROOT_AUTHORIZED_KEYS};
 use crate::cluster::site_file::changes::{changed_keys, delayed_effects, require_same_role};
 use crate::cluster::site_file::{self, PREVIOUS_SITE_FILE};
 use crate::converge::provision;
@@ -43,7 +44,11 @@ pub fn run(
     path: &Path,
     confirmation: Confirmation,
 ) -> Result<OperationReport> {
-    let text = cias_site::load_for_apply(path)?.text;
+    let loaded = cias_site::load_for_apply(path)?;
+    for warning in &loaded.warnings {
+        log::warn!("{warning}");
+    }
+    let text = loaded.text;
     let text = site_copy::without_key(&text).unwrap_or(text);
     let _lock = local_node.lock_operations()?;
     let (members, absent): (Vec<_>, Vec<_>) = local_node
@@ -122,6 +127,12 @@ pub fn run(
     let conflicts = declared::require_applied(local_node.root, &site)
         .context("the nodes have the new site file")?;
     plan.follow_ups.extend(conflicts);
+    for key in root_keys::missing_keys(local_node.root, &[], &site.site.ssh_keys)? {
+        plan.follow_ups.push(format!(
+            "{ROOT_AUTHORIZED_KEYS} lacks the key {}, which is not new in site.ssh_keys: add it to that file, or remove it from the site",
+            root_keys::describe_key(key)
+        ));
+    }
 
     let which = if absent.is_empty() { "" } else { " reachable" };
     Ok(OperationReport {
@@ -192,13 +203,19 @@ pub(super) fn compare_site_file(local_node: &LocalNode, text: &str) -> Result<Si
 
     let state = journal::read(root)?.unwrap_or_default();
     let steps = provision::steps(&new, &state, MasterRole::of(local_node.root, state.role));
-    let todo = steps
-        .iter()
-        .map(|step| Ok(step.check(local_node.system)?.todo))
-        .collect::<Result<Vec<_>>>()?;
+    let mut todo = Vec::new();
+    for key in root_keys::missing_keys(root, &current.site.ssh_keys, &new.site.ssh_keys)? {
+        todo.push(format!(
+            "let {} log in as root",
+            root_keys::describe_key(key)
+        ));
+    }
+    for step in steps {
+        todo.extend(step.check(local_node.system)?.todo);
+    }
     Ok(SiteDifference {
         changed_keys: keys,
-        todo: todo.concat(),
+        todo,
     })
 }
 
@@ -208,6 +225,14 @@ pub(super) fn install_site_file(local_node: &LocalNode, text: &str) -> Result<()
     let role = journal::read(root)?.and_then(|state| state.role);
     if MasterRole::of(root, role).is_master() {
         storage::step::create_records(root, &local_node.site)?;
+    }
+
+    // Before the site file is replaced, because only the old one shows which keys are new.
+    let new_keys = site_file::parse(root, text)?.site.ssh_keys;
+    let added = root_keys::missing_keys(root, &local_node.site.site.ssh_keys, &new_keys)?;
+    if !added.is_empty() {
+        root_keys::authorize(root, &added.join("\n"))?;
+        durability::sync_pmxcfs(root)?;
     }
 
     local_node.restart_daemons_after(|| {

@@ -1,12 +1,16 @@
 //! A node that was off, and a server from older media, get the cluster's site file. The
 //! administrator's changes to a storage and a backup job outlast that.
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use toml_edit::value;
 
 use crate::rack::Rack;
 
 const NEW_MAIL: &str = "new@example.com";
+
+/// Logs in to the third node with the added key alone. `-F` leaves out root's own key.
+const LOG_IN_WITH_NEW_KEY: &str = "ssh -F /dev/null -i /root/new-key -o IdentitiesOnly=yes -o BatchMode=yes \
+    -o StrictHostKeyChecking=no -o UserKnownHostsFile=/dev/null 10.254.1.2 true";
 
 /// Takes the backups away from `a_mfs`, on either platform.
 const MOVE_BACKUPS: &str = "pvesm set a_mfs -content images,iso && cd /etc/pve && for file in $(grep -ls a_mfs vzdump.cron jobs.cfg); do \
@@ -23,6 +27,7 @@ pub(super) fn run(rack: &mut Rack) -> Result<()> {
     rack.servers[2].power_on()?;
     rack.wait_on(2, &has_new_site)?;
     rack.wait_until_joined(3)?;
+    rack.wait_on(0, LOG_IN_WITH_NEW_KEY)?;
 
     rack.add_server()?.power_on()?;
     rack.wait_on(3, &format!("{has_new_site} && cias run"))?;
@@ -41,6 +46,12 @@ pub(super) fn run(rack: &mut Rack) -> Result<()> {
 fn apply_without_third_node(rack: &Rack) -> Result<()> {
     let mut site = rack.site.clone();
     site["site"]["mail"] = value(NEW_MAIL);
+    let key = rack.servers[0]
+        .run("ssh-keygen -q -t ecdsa -b 521 -N '' -f /root/new-key && cat /root/new-key.pub")?;
+    let keys = site["site"]["ssh_keys"]
+        .as_array_mut()
+        .context("the lab's site has no keys")?;
+    keys.push(key.trim());
     site["disks"]["enable"] = value(false);
     rack.servers[0].write_file("/root/new.toml", 0o600, site.to_string())?;
     site["network"]["witness"] = value("10.254.0.77");
