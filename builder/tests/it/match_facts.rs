@@ -463,7 +463,8 @@ Master gives
     );
     assert_eq!(
         error,
-        "error: c.json: the installer would refuse, for the reason that is marked REFUSED\n"
+        "note: assuming Proxmox VE 3.2; for Proxmox VE 9, give --iso or set proxmox.version = \"9\" in the site file\n\
+         error: c.json: the installer would refuse, for the reason that is marked REFUSED\n"
     );
 }
 
@@ -536,7 +537,12 @@ fn unusable_facts_are_refused_with_a_remedy() {
             "a disk has an impossible size",
         ),
     ] {
-        let (text, error) = run_match(3, site_dir("").path(), &["-"], &input);
+        let (text, error) = run_match(
+            3,
+            site_dir("[proxmox]\nversion = '3.2'").path(),
+            &["-"],
+            &input,
+        );
         assert!(
             text.is_empty() && error.starts_with("error: standard input: "),
             "{what}: {error}"

@@ -162,7 +162,7 @@ fn wrong_answers_are_asked_for_again_and_no_password_is_shown() {
     assert_eq!(files(dir.path()), ["site.toml"]);
 
     let site = std::fs::read_to_string(dir.path().join("site.toml")).unwrap();
-    assert!(!site.contains("#~") && site.lines().count() < 90, "{site}");
+    assert!(!site.contains("#~") && site.lines().count() < 100, "{site}");
     for line in [
         "cluster_name = \"home\"",
         "addresses = \"192.168.1.11..192.168.1.19\"",

@@ -216,20 +216,12 @@ fn resolve_ssh_keys(
 }
 
 fn resolve_network(questions: &Prompter, args: &InitArgs) -> Result<SiteAddresses> {
-    let is_chosen = args.gateway.is_some() || questions.is_interactive();
-    if args.from.is_some() && !is_chosen {
-        return Err(ErrorClass::BadInput.error(
-            "the answer file names no network for the nodes, and nothing was written: give \
-             --gateway with your router and its prefix, such as 192.168.1.1/24",
-        ));
-    }
-
     let mut addresses = questions.answer(
         &GATEWAY_QUESTION,
         args.gateway.as_deref(),
         SiteAddresses::for_gateway,
     )?;
-    addresses.is_lan_chosen = is_chosen;
+    addresses.is_lan_chosen = args.gateway.is_some() || questions.is_interactive();
     Ok(addresses)
 }
 

@@ -5,7 +5,7 @@ use std::process::Command;
 
 use cias_host::needs_root;
 
-use super::{builder, check_changed, init, text};
+use super::{builder, check_changed, init, init_with, text};
 
 const CHECK_IN_BOTH_FORMATS: [&[&str]; 2] =
     [&["check", "site.toml"], &["check", "--json", "site.toml"]];
@@ -96,7 +96,7 @@ fn a_password_where_a_hash_is_wanted_is_not_shown() {
 #[test]
 fn a_closed_pipe_is_no_failure() {
     let dir = tempfile::tempdir().unwrap();
-    init(dir.path());
+    init_with(dir.path(), "--proxmox-version 3.2");
 
     for args in CHECK_IN_BOTH_FORMATS {
         let (reader, writer) = std::io::pipe().unwrap();
@@ -123,7 +123,7 @@ fn output_to_a_full_disk_is_a_failure() {
 
     needs_root!();
     let dir = tempfile::tempdir().unwrap();
-    init(dir.path());
+    init_with(dir.path(), "--proxmox-version 3.2");
     std::fs::create_dir(dir.path().join("disk")).unwrap();
 
     for args in CHECK_IN_BOTH_FORMATS {
@@ -138,11 +138,7 @@ fn output_to_a_full_disk_is_a_failure() {
         let errors = text(&output.stderr);
         assert_eq!(output.status.code(), Some(1), "{args:?}: {errors}");
         assert!(
-            errors
-                .lines()
-                .last()
-                .unwrap()
-                .starts_with("error: writing to standard output: No space left"),
+            errors.starts_with("error: writing to standard output: No space left"),
             "{errors}"
         );
     }
@@ -156,7 +152,7 @@ fn warnings_go_to_standard_error_and_into_the_json() {
     let output = check_changed(dir.path(), change, &[]);
     assert_eq!(output.status.code(), Some(0));
     assert!(
-        text(&output.stderr).contains("\nwarning: site.toml:"),
+        text(&output.stderr).starts_with("warning: site.toml:"),
         "{}",
         text(&output.stderr)
     );

@@ -9,9 +9,6 @@ use super::{HASH, builder, text};
 
 const PASSWORD: &str = "example-only";
 
-/// For the answer files that name no usable network.
-const GATEWAY: &str = "--gateway 192.168.1.1/24";
-
 fn answer_file(name: &str) -> String {
     let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/answers");
     fs::read_to_string(directory.join(name).with_extension("toml")).unwrap()
@@ -35,17 +32,19 @@ fn import(answer: &str, options: &str) -> (Site, Vec<String>) {
         assert!(text(&output.stderr).contains(&format!("note: {key}: ")));
         keys.push(key.to_owned());
     }
+    let has_warned = text(&output.stderr).contains("network.lan: the key is missing");
+    assert_eq!(has_warned, keys.iter().any(|key| key == "network"));
     (loaded.site, keys)
 }
 
 #[test]
 fn each_answer_file_imports_and_what_is_left_out_is_listed() {
     for (name, first_node, left_out) in [
-        ("dhcp-minimal", "pve1.example.net", "global.fqdn"),
+        ("dhcp-minimal", "pve1.example.net", "global.fqdn network"),
         (
             "colocated-raid",
             "pve01.example.org",
-            "network.gateway network.cidr disk-setup.filter first-boot.source first-boot.url first-boot.ordering",
+            "network.gateway network.cidr network disk-setup.filter first-boot.source first-boot.url first-boot.ordering",
         ),
         (
             "power-off",
@@ -55,7 +54,7 @@ fn each_answer_file_imports_and_what_is_left_out_is_listed() {
         (
             "zfs-one-disk",
             "pve02.example.com",
-            "disk-setup.filesystem disk-setup.zfs.raid first-boot.source",
+            "network disk-setup.filesystem disk-setup.zfs.raid first-boot.source",
         ),
         (
             "webhook",
@@ -63,7 +62,7 @@ fn each_answer_file_imports_and_what_is_left_out_is_listed() {
             "global.fqdn network.cidr network.filter.ID_NET_NAME_MAC post-installation-webhook.url",
         ),
     ] {
-        let (site, notes) = import(&answer_file(name), GATEWAY);
+        let (site, notes) = import(&answer_file(name), "");
         assert_eq!(site.founder_identity(None).fqdn, first_node);
         assert_eq!(notes.join(" "), left_out, "{name}");
         assert_eq!(site.install.disk.pick, None, "{name}");
@@ -83,17 +82,14 @@ fn the_values_reach_the_site() {
     assert_eq!(site.install.disk.path.unwrap(), "/dev/nvme0n1");
     assert!(site.install.power_off);
 
-    let (site, _) = import(
-        &answer_file("colocated-raid").replace("= 64", "= 64.0"),
-        GATEWAY,
-    );
+    let (site, _) = import(&answer_file("colocated-raid").replace("= 64", "= 64.0"), "");
     assert!(site.site.root_password_hash.starts_with("$y$"));
     assert!(site.site.ssh_keys[0].starts_with("ssh-ed25519 "));
     assert_eq!(site.network.dns[0].to_string(), "192.0.2.53");
     assert_eq!(site.install.size_gib("maxroot"), Some(64));
     assert!(site.install.disk.model.is_some() && site.install.disk.wwn.is_some());
 
-    let (site, _) = import(&answer_file("zfs-one-disk"), GATEWAY);
+    let (site, _) = import(&answer_file("zfs-one-disk"), "");
     assert_eq!(site.install.size_gib("hdsize"), Some(200));
     assert_eq!(site.install.disk.model.unwrap(), "EXAMPLE?SSD*");
 }
@@ -121,7 +117,7 @@ fn a_disk_rule_that_cannot_be_imported_never_becomes_a_guess() {
         "filter.DEVNAME = 'largest'",
     ] {
         let answer = answer_file("dhcp-minimal").replace("disk_list = [\"sda\"]", rule);
-        let (site, notes) = import(&answer, GATEWAY);
+        let (site, notes) = import(&answer, "");
         assert_eq!(site.install.disk, DiskFilter::default(), "{rule}");
         assert!(notes.contains(&"disk-setup".to_owned()), "{notes:?}");
     }
@@ -139,12 +135,6 @@ fn a_file_in_the_wrong_place_is_recognised_and_its_password_is_not_shown() {
             "init --from a.toml --out ./a.toml --force",
             5,
             "is the answer file",
-        ),
-        (
-            &good,
-            "init --from a.toml --accept-eula",
-            3,
-            "names no network",
         ),
         (&broken, "init --from a.toml", 3, "a.toml:9: "),
         ("schema = 1", "init --from a.toml", 3, "lacks [global]"),

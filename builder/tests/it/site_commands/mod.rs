@@ -42,7 +42,7 @@ fn init(dir: &Path) -> Output {
 
 /// Runs `check` with these options on a fresh site after `change` to its text.
 fn check_changed(dir: &Path, change: impl FnOnce(String) -> String, options: &[&str]) -> Output {
-    init(dir);
+    init_with(dir, "--proxmox-version 3.2");
     let path = dir.join("site.toml");
     std::fs::write(&path, change(std::fs::read_to_string(&path).unwrap())).unwrap();
     builder(dir, &[&["check", "site.toml"], options].concat())

@@ -71,10 +71,14 @@ fn an_iso_changes_nothing_for_its_own_release_and_refuses_the_other() {
     let directory = directory_with_iso();
     let dir = directory.path();
     init_with(dir, "--iso 9.iso");
-    assert_eq!(
-        report(dir, "check site.toml").0,
-        report(dir, "check --iso 9.iso site.toml").0
-    );
+    let (without, _) = report(dir, "check site.toml");
+    let (mut with, _) = report(dir, "check --iso 9.iso site.toml");
+    // Only the ISO can show that this stand-in lacks Python.
+    with["shipped"]
+        .as_array_mut()
+        .unwrap()
+        .retain(|name| name != "python3");
+    assert_eq!(without, with);
 
     init_with(dir, "--force --proxmox-version 3.2");
     let output = builder(dir, &["check", "--iso", "9.iso", "site.toml"]);

@@ -50,6 +50,7 @@ fn each_release_takes_the_values_that_it_can_follow() {
     let storage = "[[storage]]\nname = 'far'\nserver = 'NAS'\n";
     let nfs = format!("{storage}type = 'nfs'\nexport = '/a'\nnodes = ['Oak']");
     let pbs = format!("{storage}type = 'pbs'\ndatastore = 'a'\nusername = 'backup'");
+    let password = "\n[[site.secrets.storage]]\nname = 'far'\npassword = 'secret'";
     let token = "[[api_user]]\nname = 'ci@pve'\nrole = 'Administrator'\ntoken = 'ci'\n\
         [[site.secrets.api_user]]\nname = 'ci@pve'\ntoken_secret = '00000000-0000-0000-0000-000000000000'";
     let network = "[[networks]]\nname = 'a'\nvlan = 5\ncarries = ['guests']\nmtu = 1400";
@@ -68,7 +69,7 @@ fn each_release_takes_the_values_that_it_can_follow() {
         ("[network]\nbond_mode = '802.3ad'", "9", 0, "set to the fast rate"),
         (network, "9", 0, "1400"),
         (&nfs, "9", 0, "\"nas\""),
-        (&pbs, "9", 3, "with its realm"),
+        (&(pbs + password), "9", 0, "with its realm"),
         (token, "9", 0, "is not random"),
     ];
     for (more, version, code, wanted) in cases {

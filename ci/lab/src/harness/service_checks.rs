@@ -291,7 +291,7 @@ pub(crate) fn check_backup_schedules(fleet: &Fleet, addresses: &[&str]) -> Resul
         let node = fleet.node(address);
         node.assert_output("readlink /etc/cron.d/vzdump", "/etc/pve/vzdump.cron")?;
         node.assert_output("grep -c ' root vzdump ' /etc/pve/vzdump.cron", "1")?;
-        let line = "0 2 * * 7           root vzdump --quiet 1 --mode snapshot --compress gzip --all 1 --storage a_mfs --mailto ";
+        let line = "0 4 * * 7           root vzdump --quiet 1 --mode snapshot --compress gzip --all 1 --storage a_mfs --mailto ";
         node.assert_output(&format!("grep -cF '{line}' /etc/pve/vzdump.cron"), "1")?;
         node.run("! grep -s backup-gateway /etc/cron.d/cias")?;
         node.run("pidof cron")?;

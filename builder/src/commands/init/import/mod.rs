@@ -209,7 +209,7 @@ impl Importer<'_> {
             );
         }
         if self.args.gateway.is_none() {
-            file.note("network", "nodes need fixed addresses in one subnet, and the file has none for them: give --gateway and --addresses");
+            file.note("network", "nodes need fixed addresses in one subnet, and the file has none for them: give --gateway and --addresses, unless the default 10.0.0.0/8 is yours");
         }
 
         if let Some(dns) = dns.filter(|dns| Some(*dns) != router) {

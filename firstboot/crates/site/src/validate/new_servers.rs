@@ -20,9 +20,6 @@ pub(crate) enum LoadPurpose {
 
 /// Reports what the installer, or a new node, could not use.
 pub(crate) fn check_for_new_servers(purpose: LoadPurpose, site: &Site, findings: &Findings) {
-    if purpose != LoadPurpose::Running {
-        require_backup_server_realms(site, findings);
-    }
     if matches!(purpose, LoadPurpose::Running | LoadPurpose::Change) {
         return;
     }
@@ -65,22 +62,6 @@ pub(crate) fn check_for_new_servers(purpose: LoadPurpose, site: &Site, findings:
                 "site.ssh_keys",
                 Disclosure::KeyType.describe_text(key),
                 wanted,
-            );
-        }
-    }
-}
-
-/// `pvesm` takes any name, but no Proxmox Backup Server has a user without a realm.
-fn require_backup_server_realms(site: &Site, findings: &Findings) {
-    for (index, storage) in site.storage.iter().enumerate() {
-        if storage.kind == "pbs"
-            && let Some(user) = storage.options.get("username")
-            && !user.trim_matches('@').contains('@')
-        {
-            findings.report(
-                &format!("storage[{index}].username"),
-                Disclosure::Value.describe_text(user),
-                "a user with its realm, such as backup@pbs, or a token such as backup@pbs!cias",
             );
         }
     }

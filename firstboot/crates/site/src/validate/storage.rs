@@ -27,6 +27,7 @@ impl SiteValidator<'_> {
             }
             taken.insert(storage.name.as_str());
             self.check_storage_secret(&key, storage);
+            self.warn_about_missing_realm(&path, storage);
         }
 
         if self.findings.has_error("storage") || self.findings.has_error("nas") {
@@ -40,6 +41,15 @@ impl SiteValidator<'_> {
             }
         }
         self.check_backup_storage();
+    }
+
+    fn warn_about_missing_realm(&self, path: &str, storage: &StorageConfig) {
+        let user = storage.options.get("username");
+        if storage.kind == "pbs" && user.is_some_and(|user| !user.contains('@')) {
+            let sentence = "the Proxmox Backup Server will refuse this login: name the user with \
+                            its realm, such as backup@pbs";
+            self.findings.warn(&format!("{path}.username"), sentence);
+        }
     }
 
     fn check_storage_secret(&self, key: &str, storage: &StorageConfig) {
