@@ -10,7 +10,7 @@ use cias_host::interrupt::Interrupt;
 use cias_host::modes;
 use cias_host::outcome::ErrorClass;
 use cias_site::region::{self, COPY_SIZE};
-use cias_site::schema::{SiteKey, widened};
+use cias_site::schema::releases::{keys_newer_than, version_numbers};
 use clap::Args;
 use rustix::fs::{Advice, FlockOperation, OFlags, fadvise, flock};
 use rustix::io::Errno;
@@ -185,46 +185,12 @@ fn can_read_site(builder: &str, site_toml: &str) -> bool {
     let release = builder
         .strip_prefix("cias-builder ")
         .and_then(version_numbers);
-    if release.is_none() || release > version_numbers(env!("CARGO_PKG_VERSION")) {
+    if release > version_numbers(env!("CARGO_PKG_VERSION")) {
         return false;
     }
-    let Ok(site) = site_toml.parse::<toml_edit::DocumentMut>() else {
-        return false;
-    };
-
-    !needs_newer_release(site.as_item(), "", &|first| {
-        first.and_then(version_numbers) > release
+    release.is_some_and(|release| {
+        keys_newer_than(site_toml, &release).is_ok_and(|keys| keys.is_empty())
     })
-}
-
-/// Whether `item`, which is at the dotted `path`, has a key or a value whose first release
-/// `is_newer`.
-fn needs_newer_release(
-    item: &toml_edit::Item,
-    path: &str,
-    is_newer: &dyn Fn(Option<&str>) -> bool,
-) -> bool {
-    if is_newer(SiteKey::find(path).and_then(|key| key.first_release)) {
-        return true;
-    }
-    if let Some(table) = item.as_table_like() {
-        return table.iter().any(|(name, inner)| {
-            let path = format!("{path}.{name}");
-            needs_newer_release(inner, path.trim_start_matches('.'), is_newer)
-        });
-    }
-
-    match item.as_value() {
-        Some(value) if !value.is_array() => is_newer(widened::first_release_of_value(path, value)),
-        _ => (0..usize::MAX)
-            .map_while(|index| item.get(index))
-            .any(|inner| needs_newer_release(inner, path, is_newer)),
-    }
-}
-
-/// The parts of a version such as 0.2.0, for comparisons.
-fn version_numbers(version: &str) -> Option<Vec<u32>> {
-    version.split('.').map(|part| part.parse().ok()).collect()
 }
 
 fn other_version_error(args: &CustomizeArgs, builder: &str) -> anyhow::Error {

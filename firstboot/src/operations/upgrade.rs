@@ -12,6 +12,8 @@ use cias_machine::packages::MOOSEFS_4_PACKAGES;
 use cias_platform::cluster::durability;
 use cias_platform::pmxcfs::cias::LAST_UPGRADE;
 use cias_platform::{Platform, packages, pmxcfs};
+use cias_site::installed::SITE_FILE;
+use cias_site::schema::releases::{keys_newer_than, version_numbers};
 use sha2::{Digest, Sha256};
 
 use super::local_node::{Confirmation, LocalNode, confirm};
@@ -70,6 +72,7 @@ pub fn run(
         } = local_node.request(peer, request::GetVersions)?;
         let name = &peer.name;
         if let Some(target) = new_version.clone().or(previous) {
+            require_readable_by(&local_node.root.read_text(SITE_FILE)?, &target)?;
             to_update.push(peer);
             plan.steps
                 .push(format!("{name} goes from {installed} to {target}"));
@@ -115,6 +118,21 @@ pub fn run(
         done.steps.push(format!("{} has {version}", peer.name));
     }
     Ok(done)
+}
+
+/// Refuses a `version` whose daemons would not start with this site file.
+fn require_readable_by(site_toml: &str, version: &str) -> Result<()> {
+    let Some(release) = version_numbers(version) else {
+        return Ok(());
+    };
+    let keys = keys_newer_than(site_toml, &release)?;
+    if keys.is_empty() {
+        return Ok(());
+    }
+    Err(ErrorClass::Refused.error(format!(
+        "release {version} cannot read {} in {SITE_FILE}: take that out with `cias site apply` first",
+        keys.join(", ")
+    )))
 }
 
 fn checksum(package: &[u8]) -> String {
@@ -356,4 +374,18 @@ fn repack_installed_version(local_node: &LocalNode) -> Result<()> {
     files::copy(&package, &root.path(PREVIOUS_PACKAGE))?;
     files::remove(&package)?;
     files::remove_dir_all(&tree)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_release_is_installed_that_would_refuse_the_site_file() {
+        let site = "[moosefs]\ngoal = 3\nclosed = false\n";
+        require_readable_by(site, "0.4.0").unwrap();
+        require_readable_by("[moosefs]\ngoal = 3\n", "0.3.0").unwrap();
+        let refusal = require_readable_by(site, "0.3.0");
+        cias_host::testing::assert_fails(refusal, ErrorClass::Refused, "read moosefs.closed in");
+    }
 }

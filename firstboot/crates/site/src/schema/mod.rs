@@ -2,6 +2,7 @@
 //! cluster. The parser, the redaction of secrets, `cias site apply` and the reference all read it.
 
 mod declarations;
+pub mod releases;
 #[cfg(test)]
 mod tests;
 pub mod widened;
