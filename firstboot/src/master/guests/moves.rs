@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use super::archive;
 
 /// The extensions of the scripts that lie next to a container's configuration.
-const CONTAINER_SCRIPT_EXTENSIONS: [&str; 6] =
+pub(super) const CONTAINER_SCRIPT_EXTENSIONS: [&str; 6] =
     ["start", "stop", "mount", "umount", "premount", "postumount"];
 
 /// How long after its command a revert may still shut the guest down.

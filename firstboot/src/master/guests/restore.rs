@@ -16,6 +16,7 @@ use cias_platform::pmxcfs::write_shared;
 use cias_platform::storage;
 
 use super::archive::{ArchiveChooser, BackupArchive, RestoreTrigger, with_retries};
+use super::moves::CONTAINER_SCRIPT_EXTENSIONS;
 use super::reattach;
 
 /// How long copying the disks of a guest may take.
@@ -206,6 +207,25 @@ impl GuestRestore<'_> {
         Ok(())
     }
 
+    /// Replaces the scripts beside the `restored_config` of an `OpenVZ` container by its current ones.
+    /// Root runs them on the node, so they must not come from an unsigned archive.
+    fn keep_current_scripts(&self, id: u32, restored_config: &str) -> Result<()> {
+        let root = &self.system.root;
+        for extension in CONTAINER_SCRIPT_EXTENSIONS {
+            let beside = |config| {
+                root.path(config)
+                    .with_file_name(format!("{id}.{extension}"))
+            };
+            match files::read_editable(&beside(self.previous_config))? {
+                Some(text) => {
+                    write_shared(&beside(restored_config), files::encode_lossless(&text))?
+                }
+                None => files::remove(&beside(restored_config))?,
+            }
+        }
+        Ok(())
+    }
+
     /// Replaces the archive's settings by the current ones. `archived` is known only right after
     /// the disks were written.
     fn apply_settings(
@@ -221,6 +241,7 @@ impl GuestRestore<'_> {
             let merged = if guest.kind == GuestKind::Lxc {
                 reattach::merge_lxc(text, &restored)
             } else {
+                self.keep_current_scripts(guest.id, &file)?;
                 reattach::merge_container(text, &restored)
             };
             write_shared(&root.path(&file), files::encode_lossless(&merged))?;

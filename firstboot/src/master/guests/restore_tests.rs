@@ -562,10 +562,13 @@ fn a_container_is_restored_under_the_same_rules_and_into_no_existing_directory()
                 ..GuestMove::new(101, "a", "b", MoveMethod::Restore(planned))
             }),
         );
+        put(&root, "/etc/pve/nodes/a/openvz/101.mount", "current");
         let writer = root.clone();
         let fake = Fake::default()
             .prints("tar", archived)
             .does("vzrestore", move || {
+                put(&writer, "/etc/pve/nodes/b/openvz/101.mount", "archived");
+                put(&writer, "/etc/pve/nodes/b/openvz/101.umount", "archived");
                 put(&writer, &GuestKind::OpenVz.config_file("b", 101), own);
             });
 
@@ -582,5 +585,8 @@ fn a_container_is_restored_under_the_same_rules_and_into_no_existing_directory()
             fake.lines().last().unwrap() == "pvectl start 101",
             is_restored
         );
+        let script = root.read_trimmed("/etc/pve/nodes/b/openvz/101.mount");
+        assert_eq!(script.as_deref(), is_restored.then_some("current"));
+        assert!(!root.exists("/etc/pve/nodes/b/openvz/101.umount"));
     }
 }
