@@ -25,7 +25,7 @@ const FORWARD_CHAIN: &str = "cias-forward";
 
 // All rules are spelled as `iptables-save` prints them, so that they can be compared.
 const ALL_PORTS_MATCH: &str = "-p tcp -m tcp --dport 9419:9425";
-const STORAGE_MATCH: &str = "-p tcp -m tcp --dport 9419:9422";
+const MOUNT_MATCH: &str = "-p tcp -m tcp --dport 9421:9422";
 const FAILOVER_MATCH: &str = "-p tcp -m tcp --dport 9424";
 const WEB_VIEW_MATCH: &str = "-p tcp -m tcp --dport 9425";
 const ALL_BUT_WEB_VIEW_MATCH: &str = "-p tcp -m tcp --dport 9419:9424";
@@ -139,7 +139,7 @@ fn wanted_chains(system: &System, site: &Site) -> [OwnChain; 2] {
     [access, forward]
 }
 
-/// Opens the ports to the `nodes`, and those of the storage to `moosefs.clients`.
+/// Opens the ports to the `nodes`, and those that a mount needs to `moosefs.clients`.
 fn closed_storage_rules(site: &Site, nodes: &[Ipv4Addr]) -> Vec<String> {
     let mut allowed = Vec::new();
     // `FORWARD_CHAIN` knows only the nodes' addresses in the LAN.
@@ -147,7 +147,7 @@ fn closed_storage_rules(site: &Site, nodes: &[Ipv4Addr]) -> Vec<String> {
         allowed.push(format!("-s {node}/32 -d {} -j RETURN", site.network.lan));
     }
     for client in &site.moosefs.clients {
-        allowed.push(format!("-s {client} {STORAGE_MATCH} -j RETURN"));
+        allowed.push(format!("-s {client} {MOUNT_MATCH} -j RETURN"));
     }
     // The failover manager checks signatures, and a takeover must not depend on the list of nodes.
     for network in &site.moosefs.networks {

@@ -224,7 +224,7 @@ fn closed_storage_admits_only_nodes_and_named_clients_until_it_is_opened() {
         on_client(|| {
             assert_eq!(closed_ports(NODE_BY_HAND, VIP), [0; 0]);
             assert_eq!(closed_ports(NODE_BY_HAND, WAN), ALL);
-            assert_eq!(closed_ports(ADMIN, VIP), [9423, 9424, 9425]);
+            assert_eq!(closed_ports(ADMIN, VIP), [9419, 9420, 9423, 9424, 9425]);
             assert_eq!(closed_ports(GUEST, VIP), ALL);
             let all_but_failover = [9419, 9420, 9421, 9422, 9423, 9425];
             assert_eq!(closed_ports(NODE, VIP), all_but_failover, "a free address");

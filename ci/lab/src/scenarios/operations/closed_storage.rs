@@ -137,7 +137,7 @@ fn apply_closed_site(rack: &Rack, guide: &mut Guide) -> Result<()> {
 
 /// Of the [`MACHINES`], only the client reaches the Master and the chunkservers of these `nodes`.
 fn check_ports(rack: &Rack, nodes: &[&str]) -> Result<()> {
-    let of_master = [9419, 9420, 9421].map(|port| format!("cias-pve-master/{port}"));
+    let of_master = ["cias-pve-master/9421".to_owned()];
     let chunkservers = nodes.iter().map(|node| format!("{node}/9422"));
     for target in chunkservers.chain(of_master) {
         let connect =

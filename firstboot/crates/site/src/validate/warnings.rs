@@ -93,7 +93,6 @@ impl SiteValidator<'_> {
         self.findings.warn(key, &consequence);
     }
 
-    /// With an empty list, nobody can join.
     fn warn_about_unused_storage_clients(&self) {
         let (key, consequence) = if self.site.moosefs.is_closed() {
             (
@@ -111,6 +110,7 @@ impl SiteValidator<'_> {
         }
     }
 
+    /// With an empty list, nobody can join.
     fn warn_about_empty_enrol_list(&self) {
         let key = "enrol.mode";
         if self.site.enrol.mode == "list"
