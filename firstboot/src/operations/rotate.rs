@@ -21,7 +21,7 @@ use super::local_node::{Confirmation, LocalNode, confirm, refused};
 use super::report::OperationReport;
 use super::request::{self, NewSecrets};
 use super::ticket_key;
-use crate::cluster::enrol::returning;
+use crate::cluster::enrol::{kept_key, returning};
 use crate::cluster::peers::ClusterPeer;
 use crate::cluster::site_file;
 use crate::services::gateway::rotation as gateway_keys;
@@ -97,6 +97,7 @@ pub fn run(
             REMOVED_JOIN_KEY.clone_into(secret);
         }
     }
+    kept_key::remove(root)?;
     returning::revoke_all(root)?;
     distribute_secrets(local_node, &members, &secrets)?;
 

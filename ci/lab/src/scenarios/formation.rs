@@ -121,7 +121,7 @@ fn silent_ports(lab: &Lab) -> Result<()> {
     rack.servers[2].run("grep listening /run/cias/agent.json")?;
     rack.note("two servers have a cluster each, and the third waits");
 
-    for index in [0, 1] {
+    for index in 0..3 {
         rack.pass_traffic(Traffic::Port(index))?;
     }
     rack.retry(|| {
@@ -129,7 +129,6 @@ fn silent_ports(lab: &Lab) -> Result<()> {
         Ok(())
     })?;
     rack.note("one founder has given way");
-    rack.pass_traffic(Traffic::Port(2))?;
     rack.wait_until_healthy(3)?;
 
     let boots = rack.boot_counts();

@@ -45,6 +45,10 @@ impl Agent<'_> {
         let verdict = finished.and_then(|thread| thread.join().ok());
         match &verdict {
             Some(LoneVerdict::Stays(reason)) => self.report_merge_obstacle(reason),
+            // Without a rival, the member that was heard is this cluster's own second node.
+            Some(LoneVerdict::NotAlone) if !self.status.rivals.is_empty() => {
+                self.report_merge_obstacle("it has given another server an address, so only the other founder can give way");
+            }
             Some(_) => self.status.merge_obstacle = None,
             None => {}
         }
@@ -59,7 +63,12 @@ impl Agent<'_> {
             if verdict == Some(LoneVerdict::Unused) && now < self.lone_examination.due_at {
                 return self.stop_for_other_cluster(other);
             }
-            self.spawn_examination_if_due(now, examine);
+            // A larger cluster needs its addresses back, even from a founder that cannot join it.
+            if self.election.foreign_member(now).is_some() {
+                self.spawn_examination_if_due(now, examine);
+            } else {
+                self.spawn_examination_if_due(now, merge::examine_with_join_key);
+            }
         } else {
             self.status.merge_obstacle = None;
         }

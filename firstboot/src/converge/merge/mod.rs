@@ -8,7 +8,7 @@ pub(crate) mod examine;
 use anyhow::{Result, ensure};
 use cias_host::files;
 use cias_host::runner::Command;
-use cias_host::system::System;
+use cias_host::system::{Sysroot, System};
 use cias_site::installed;
 
 use self::examine::{LoneVerdict, disks_of_own_file_system, examine};
@@ -24,15 +24,10 @@ use crate::state::pause;
 pub(crate) fn start_over_if_unused(system: &System) -> Result<LoneVerdict> {
     let root = &system.root;
     if !root.try_exists(pause::REJOIN_MARKER)? {
-        let verdict = examine(root);
+        let verdict = examine_with_join_key(root);
         if verdict != LoneVerdict::Unused {
             return Ok(verdict);
         }
-        ensure!(
-            kept_key::find_join_key(root, &installed::load(root)?)?.is_some(),
-            "it has no join key: copy site.secrets.join_key from your site file into its {}",
-            installed::SITE_FILE
-        );
 
         let _journal_lock = database::lock_journal(system)?;
         files::write(&root.path(pause::MERGING_MARKER), "", 0o644)?;
@@ -43,6 +38,23 @@ pub(crate) fn start_over_if_unused(system: &System) -> Result<LoneVerdict> {
     log::info!("agent: has given up its cluster, and reboots to join the other one");
     system.runner.run(&Command::new("reboot"))?;
     Ok(LoneVerdict::Unused)
+}
+
+/// Like [`examine`], but a founder that would not be admitted to the other cluster stays.
+pub(crate) fn examine_with_join_key(root: &Sysroot) -> LoneVerdict {
+    match (examine(root), require_join_key(root)) {
+        (LoneVerdict::Unused, Err(error)) => LoneVerdict::Stays(format!("{error:#}")),
+        (verdict, _) => verdict,
+    }
+}
+
+fn require_join_key(root: &Sysroot) -> Result<()> {
+    ensure!(
+        kept_key::find_join_key(root, &installed::load(root)?)?.is_some(),
+        "it has no join key: copy site.secrets.join_key from your site file into its {}",
+        installed::SITE_FILE
+    );
+    Ok(())
 }
 
 /// The other cluster has its own chunks under the same numbers.

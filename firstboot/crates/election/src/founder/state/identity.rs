@@ -23,6 +23,9 @@ impl FounderElection {
 
         // The sender counts this server as alive only while it echoes the sender's nonces.
         self.echoes.push(frame.from, frame.nonce, LEADER_ECHO_LIMIT);
+        if request.held_address.is_none() && self.is_contested(now) {
+            return;
+        }
         if self
             .sent_nonces
             .contains_any(&[request.echo], now, self.timing.nonce_lifetime)

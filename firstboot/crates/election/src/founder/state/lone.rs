@@ -49,6 +49,13 @@ impl FounderElection {
         prevails.then_some(master.id)
     }
 
+    /// Whether this lone Master or another one may be about to give way. A new server would tie
+    /// either of them to its cluster, and would join at an address that both have.
+    pub(super) fn is_contested(&self, now: Duration) -> bool {
+        let other_master = self.lone.as_ref().and_then(|lone| lone.other_master);
+        other_master.is_some_and(|(_, since)| now < since + self.timing.wait_for_rival * 2)
+    }
+
     pub(super) fn follow_other_master(&mut self, now: Duration) {
         let Some(lone) = &mut self.lone else { return };
         let best = self
@@ -63,7 +70,7 @@ impl FounderElection {
     }
 
     /// The member that this lone Master has just heard, and challenges.
-    pub(super) fn foreign_member(&self, now: Duration) -> Option<MachineId> {
+    pub fn foreign_member(&self, now: Duration) -> Option<MachineId> {
         if self.phase != DiscoveryPhase::Serving {
             return None;
         }

@@ -134,3 +134,21 @@ fn a_founder_that_has_rebooted_needs_no_sign_of_the_lan() {
     network.run(75 * SECOND);
     assert_eq!(network.phases(), [DiscoveryPhase::Founder]);
 }
+
+#[test]
+fn lone_masters_assign_no_identity_until_one_has_given_way() {
+    let was_asked = |network: &TestNetwork| {
+        let mut events = network.events.iter();
+        events.any(|(_, event)| matches!(event, DiscoveryEvent::IdentityRequested(_)))
+    };
+    let mut network = TestNetwork::new();
+    add_lone_master(&mut network);
+    add_lone_master(&mut network);
+    network.power_on(0, |_| ());
+    network.run(90 * SECOND);
+    assert!(!was_asked(&network));
+
+    network.servers[0].set_stopped();
+    network.run(25 * SECOND);
+    assert!(was_asked(&network));
+}
