@@ -68,6 +68,7 @@ pub fn all() -> impl Iterator<Item = &'static Scenario> {
 /// The scenarios in containers that run on both platforms from one description.
 const ON_BOTH_PLATFORMS: &[&str] = &[
     "cluster-forms",
+    "silent-ports",
     "join-cut",
     "metadata-server-dies",
     "founder-reinstalled",
