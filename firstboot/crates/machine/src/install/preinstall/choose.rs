@@ -13,7 +13,7 @@ use super::disk_rules::DiskRules;
 use super::inspect::DiskInspection;
 use crate::data_disks::DATA_LABEL_PREFIX;
 use crate::facts::disks::{Disk, DiskSignatures, describe_late_disk};
-use crate::facts::signatures::Signature;
+use crate::facts::signatures::{Signature, SignatureKind};
 
 const GIB: u64 = 1 << 30;
 
@@ -153,14 +153,24 @@ impl DiskInventory<'_> {
         }
     }
 
-    /// Whether `disk` is a data disk of CIAS, or holds only data in a server that has been a node.
-    /// That may be a Ceph OSD, or a file system that an administrator gave to the shared storage.
+    /// Whether `disk` may hold this site's data. Nothing tells whose a Ceph OSD or a ZFS pool is.
+    /// In a server that has been a node, an administrator may have given any disk to the cluster.
     fn may_hold_cluster_data(&self, disk: &Disk) -> bool {
-        let has_been_node = self
-            .disks
-            .iter()
-            .any(|other| has_data_disk_label(other) || self.has_installation(other));
-        has_data_disk_label(disk) || (has_been_node && self.holds_only_data(disk))
+        if has_data_disk_label(disk) {
+            return true;
+        }
+        self.holds_only_data(disk)
+            && (disk.signatures().any(is_of_ceph_or_zfs) || self.has_been_node())
+    }
+
+    /// An unfinished installation counts, because a power cut may have ended a reinstallation.
+    fn has_been_node(&self) -> bool {
+        self.disks.iter().any(|disk| {
+            has_data_disk_label(disk)
+                || self.has_installation(disk)
+                || content::has_proxmox_group(disk)
+                || self.content(disk).describe() == Some(content::UNFINISHED_INSTALLATION)
+        })
     }
 
     /// Whether `disk` has data, and not even an unknown system.
@@ -434,6 +444,11 @@ fn has_data_disk_label(disk: &Disk) -> bool {
     disk.signatures()
         .filter_map(|found| found.label.as_deref())
         .any(|label| label.starts_with(DATA_LABEL_PREFIX))
+}
+
+fn is_of_ceph_or_zfs(found: &Signature) -> bool {
+    let group = found.group.as_ref();
+    found.kind == SignatureKind::Zfs || group.is_some_and(|group| group.name.starts_with("ceph-"))
 }
 
 /// Why the site's filter leaves the disk out.

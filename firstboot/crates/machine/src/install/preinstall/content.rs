@@ -14,7 +14,7 @@ const EXTENDED_PARTITION_SIZE: u64 = 1024;
 /// How many items on one disk are named; the rest are only counted.
 const MAX_ITEMS_SHOWN: usize = 3;
 
-const UNFINISHED_INSTALLATION: &str = "an unfinished installation of Proxmox VE";
+pub(super) const UNFINISHED_INSTALLATION: &str = "an unfinished installation of Proxmox VE";
 
 /// What a disk holds.
 #[derive(Clone, Debug, PartialEq, Eq)]

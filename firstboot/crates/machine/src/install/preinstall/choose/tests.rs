@@ -591,8 +591,8 @@ fn the_controllers_serial_number_takes_neither_data_nor_a_disk_beside_one_in_dou
     }
 }
 
-/// A disk that is `blank` or `broken`, or holds `files`, `chunks`, an `unknown system`, `Ubuntu`, a
-/// `Proxmox` without our marker, or `ours`.
+/// A disk that is `blank` or `broken`, or holds `files`, `chunks`, `Ceph`, `ZFS`, an
+/// `unknown system`, `Ubuntu`, a `Proxmox` without our marker, or `ours`.
 fn disk_holding(name: &str, (gib, what): (u64, &str)) -> (Disk, DiskInspection) {
     let mut disk = disk(name, gib);
     let mut inspection = DiskInspection::default();
@@ -607,6 +607,14 @@ fn disk_holding(name: &str, (gib, what): (u64, &str)) -> (Disk, DiskInspection) 
                 label: (what == "chunks").then(|| "cias-disk1".into()),
                 ..signature(SignatureKind::Ext3)
             }]);
+            return (disk, inspection);
+        }
+        "Ceph" => {
+            disk.contents = DiskSignatures::Read(vec![member(SignatureKind::LvmPv, "ceph-1", "c")]);
+            return (disk, inspection);
+        }
+        "ZFS" => {
+            disk.contents = DiskSignatures::Read(vec![signature(SignatureKind::Zfs)]);
             return (disk, inspection);
         }
         "unknown system" => signature(SignatureKind::Unknown),
@@ -684,6 +692,9 @@ fn consent_erases_any_data_but_a_clusters() {
         ((500, "files"), (500, "unknown system"), None, Some("sdb")),
         ((120, "chunks"), (500, "blank"), Some("sdb"), Some("sdb")),
         ((120, "files"), (500, "ours"), Some("sdb"), Some("sdb")),
+        ((120, "files"), (500, "Proxmox"), Some("sdb"), Some("sdb")),
+        ((120, "Ceph"), (500, "blank"), Some("sdb"), Some("sdb")),
+        ((120, "ZFS"), (500, "blank"), Some("sdb"), Some("sdb")),
         ((120, "files"), (500, "chunks"), None, None),
         ((120, "broken"), (500, "files"), None, None),
     ] {
