@@ -5,7 +5,7 @@ use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
 use cias_platform::Platform;
-use toml_edit::DocumentMut;
+use toml_edit::{DocumentMut, value};
 
 use crate::base::ImageVariant;
 use crate::cache;
@@ -33,6 +33,8 @@ const WRITE_FILE: &str = "rm -f /mnt/mfs/a/kept; seq 99999 | dd of=/mnt/mfs/a/ke
 /// Reads that file back, and writes another one.
 pub(super) const READ_AND_WRITE: &str =
     "seq 99999 | cmp - /mnt/mfs/a/kept && echo later | dd of=/mnt/mfs/a/$(hostname) conv=fsync";
+
+const IS_GREEN: &str = "status=$(cias status); echo \"$status\"; [[ $status = OK* ]]";
 
 fn run(lab: &Lab) -> Result<()> {
     let directory = lab.directory.join("readme-iso");
@@ -104,6 +106,8 @@ pub(crate) fn form_cluster<'n>(
     let files = LabSite::in_directory(directory);
     let mut site: DocumentMut = std::fs::read_to_string(&files.file)?.parse()?;
     site::open_to_lab(&mut site, &files.key)?;
+    // The lab has no DNS that could name a mail server.
+    site["notify"]["relay"] = value(rack::MAIL_RELAY);
 
     let mut rack = Rack::with_site(lab, net, name, directory.to_owned(), site)?;
     for _ in 0..3 {
@@ -114,7 +118,9 @@ pub(crate) fn form_cluster<'n>(
         Platform::Pve3 => "dpkg-query --show cias-moosefs cias-keepalived",
         Platform::Pve9 => "dpkg-query --show cias-moosefs keepalived",
     })?;
-    rack.note("a cluster of 3");
+    rack.wait_for_mail(&["was created"])?;
+    rack.wait_on_each(IS_GREEN)?;
+    rack.note("a green cluster of 3");
     Ok(rack)
 }
 

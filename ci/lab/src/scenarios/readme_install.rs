@@ -29,7 +29,8 @@ const PREPARE_SYSTEM: &str = "\
 const COPY_RUST: &str = r#"
     cargo fetch --quiet --locked
     mkdir -p "$1"/.rustup/toolchains "$1"/.cargo/bin
-    cp -a "$(rustc --print sysroot)" "$1"/.rustup/toolchains
+    toolchain=$(rustup show active-toolchain | cut -d ' ' -f 1)
+    cp -a "$(rustc --print sysroot)/." "$1/.rustup/toolchains/$toolchain"
     cp -a "${CARGO_HOME:-$HOME/.cargo}/registry" "$1"/.cargo
     for name in rustup cargo rustc; do cp "$(command -v rustup)" "$1/.cargo/bin/$name"; done
     echo 'export PATH=$HOME/.cargo/bin:$PATH CARGO_NET_OFFLINE=true' >>"$1"/.profile
