@@ -47,7 +47,7 @@ pub(crate) fn run(lab: &Lab) -> Result<()> {
     rack.wait_until_joined(2)?;
     rack.slow_ha_manager_down()?;
     rack.create_guest(HOST, GUEST, GuestDisks::Shared)?;
-    rack.wait_until_guest_protected(GUEST)?;
+    rack.wait_for_guest_writes(HOST, GUEST)?;
     add_machines(&rack)?;
     check_open(&rack)?;
 
@@ -62,6 +62,7 @@ pub(crate) fn run(lab: &Lab) -> Result<()> {
     rack.grow_to(3)?;
     rack.wait_until_joined(3)?;
     rack.slow_ha_manager_down()?;
+    rack.wait_until_guest_protected(GUEST)?;
     replace_last_open_mount(&rack, &mut guide)?;
     writers.wait_for_flushes(&rack)?;
     let figures = writers.stop_and_check(&rack)?;
