@@ -98,6 +98,7 @@ const ON_BOTH_PLATFORMS: &[&str] = &[
     "health",
     "whole-site-power-loss",
     "site-power-cut",
+    "database-guest",
     "master-boots-last",
     "join-master-cut",
     "power-flicker",

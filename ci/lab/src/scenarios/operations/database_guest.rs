@@ -172,6 +172,8 @@ fn kill_mount_under_ha_guest(rack: &Rack, index: usize) -> Result<()> {
     rack.slow_ha_manager_down()?;
     rack.create_guest(index, 101, GuestDisks::Shared)?;
     rack.wait_until_watchdog_armed(index, 101)?;
+    // Unlike QEMU, the stand-in would exit at its first I/O error.
+    rack.servers[index].run("kill -STOP $(cat /run/qemu-server/101.pid)")?;
     rack.servers[index].run("kill -KILL $(pgrep -x mfsmount)")?;
     // So soon after a boot, the agent would take minutes to mount again.
     rack.wait_on(index, "cias run")?;

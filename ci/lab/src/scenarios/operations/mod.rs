@@ -239,7 +239,7 @@ pub(crate) const ALL: &[Scenario] = &[
         "database-guest",
         3,
         database_guest::run,
-        "a Linux guest with ext4 and SQLite has every committed transaction after a power cut of the site"
+        "a Linux guest with ext4 and SQLite keeps every committed transaction through live migrations and power cuts"
     ),
     scenario!(
         "join-master-cut",
