@@ -113,7 +113,7 @@ fn silent_ports(lab: &Lab) -> Result<()> {
         rack.drop_traffic(Traffic::Port(index))?;
         rack.servers[index].power_on()?;
     }
-    rack.wait_on(2, "grep 'hears neither the router' /etc/issue")?;
+    rack.wait_on(2, "grep -r 'hears neither the router' /etc/issue*")?;
     for index in [0, 1] {
         rack.wait_on(index, "cias status | grep '(founder, .*): done'")?;
         rack.wait_on(index, "ls /data/*/cias-recovery/*/bundle")?;
