@@ -208,7 +208,7 @@ fn check_no_scripts(rack: &Rack) -> Result<()> {
 
     let probe = format!("/mnt/mfs/.cias-probes/{}", NODE_NAMES[2]);
     rack.servers[2].run(&format!("echo text >/root/own && ln -sf /root/own {probe}"))?;
-    rack.wait_on(2, "grep 'symbolic link' <<<$(cias write-probe 2>&1)")?;
+    rack.wait_on(2, "grep -i 'symbolic link' <<<$(cias write-probe 2>&1)")?;
     rack.servers[2].run(&format!("rm {probe} && grep text /root/own"))?;
     Ok(())
 }
