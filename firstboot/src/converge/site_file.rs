@@ -114,6 +114,12 @@ impl Step for TakeSiteFile {
             return Ok(Vec::new());
         };
 
+        // At boot, Proxmox VE rewrites the cluster's keys as soon as it has quorum. A node that was
+        // off may do that from its old copy, and so drop a key that was added meanwhile.
+        if !site_file::is_newcomer(root)? {
+            site_file::authorize_new_keys(root, &update.text)?;
+        }
+
         // The copy of the old file must not hold the join key.
         enrol::remove_join_key(system)?;
         site_file::replace(root, &update.text)?;

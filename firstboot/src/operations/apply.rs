@@ -227,14 +227,7 @@ pub(super) fn install_site_file(local_node: &LocalNode, text: &str) -> Result<()
         storage::step::create_records(root, &local_node.site)?;
     }
 
-    // Before the site file is replaced, because only the old one shows which keys are new.
-    let new_keys = site_file::parse(root, text)?.site.ssh_keys;
-    let added = root_keys::missing_keys(root, &local_node.site.site.ssh_keys, &new_keys)?;
-    if !added.is_empty() {
-        root_keys::authorize(root, &added.join("\n"))?;
-        durability::sync_pmxcfs(root)?;
-    }
-
+    site_file::authorize_new_keys(root, text)?;
     local_node.restart_daemons_after(|| {
         let has_changed = site_file::replace(root, text)?;
         site_file::confirm(root, &local_node.identity.name)?;

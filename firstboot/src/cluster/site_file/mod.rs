@@ -12,12 +12,13 @@ use std::time::Duration;
 use anyhow::Result;
 use cias_host::files;
 use cias_host::system::{Sysroot, System};
-use cias_platform::cluster::liveness;
 use cias_platform::cluster::members::Members;
+use cias_platform::cluster::{durability, liveness};
 use cias_platform::pmxcfs;
 use cias_site::{Site, installed};
 
 use super::last_cluster::{self, MEMBER_OF_FILE};
+use super::root_keys;
 
 /// Each node's file before the last change.
 pub(crate) const PREVIOUS_SITE_FILE: &str = "/etc/cias/site.toml.before";
@@ -91,6 +92,23 @@ pub(crate) fn parse(root: &Sysroot, text: &str) -> Result<Site> {
     let loaded = cias_site::load_on_node(&path);
     files::remove(&path)?;
     Ok(loaded?.site)
+}
+
+/// Lets the SSH keys log in that `text` adds to this node's site file. This comes before
+/// [`replace`], because only the old file shows which keys are new.
+pub(crate) fn authorize_new_keys(root: &Sysroot, text: &str) -> Result<()> {
+    let old = installed::load(root)?.site.ssh_keys;
+    let new = parse(root, text)?.site.ssh_keys;
+    let added = root_keys::missing_keys(root, &old, &new)?;
+    if added.is_empty() {
+        return Ok(());
+    }
+
+    for key in added {
+        root_keys::authorize(root, key)?;
+        log::info!("{} may now log in as root", root_keys::describe_key(key));
+    }
+    durability::sync_pmxcfs(root)
 }
 
 /// Makes `text` this node's site file, and keeps the old one. Returns whether they differ.

@@ -8,9 +8,9 @@ use crate::rack::Rack;
 
 const NEW_MAIL: &str = "new@example.com";
 
-/// Logs in to the third node with the added key alone. `-F` leaves out root's own key.
+/// Logs in with the added key alone. Do not retry it: sshd blocks an address that keeps failing.
 const LOG_IN_WITH_NEW_KEY: &str = "ssh -F /dev/null -i /root/new-key -o IdentitiesOnly=yes -o BatchMode=yes \
-    -o StrictHostKeyChecking=no -o UserKnownHostsFile=/dev/null 10.254.1.2 true";
+    -o StrictHostKeyChecking=no -o UserKnownHostsFile=/dev/null";
 
 /// Takes the backups away from `a_mfs`, on either platform.
 const MOVE_BACKUPS: &str = "pvesm set a_mfs -content images,iso && cd /etc/pve && for file in $(grep -ls a_mfs vzdump.cron jobs.cfg); do \
@@ -22,12 +22,13 @@ const BACKUPS_ARE_MOVED: &str = "cd /etc/pve && grep -qs mfs-backup vzdump.cron 
 pub(super) fn run(rack: &mut Rack) -> Result<()> {
     rack.servers[0].run(MOVE_BACKUPS)?;
     apply_without_third_node(rack)?;
+    rack.servers[0].run(&format!("{LOG_IN_WITH_NEW_KEY} 10.254.1.1 true"))?;
 
     let has_new_site = format!("grep -F {NEW_MAIL} /etc/cias/site.toml");
     rack.servers[2].power_on()?;
     rack.wait_on(2, &has_new_site)?;
     rack.wait_until_joined(3)?;
-    rack.wait_on(0, LOG_IN_WITH_NEW_KEY)?;
+    rack.servers[0].run(&format!("{LOG_IN_WITH_NEW_KEY} 10.254.1.2 true"))?;
 
     rack.add_server()?.power_on()?;
     rack.wait_on(3, &format!("{has_new_site} && cias run"))?;
