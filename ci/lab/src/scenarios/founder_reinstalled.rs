@@ -1,6 +1,6 @@
 //! The pinned founder is installed again: beside its cluster, away from it, and after its removal.
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use cias_platform::Platform;
 
 use crate::base::ImageVariant;
@@ -60,8 +60,14 @@ fn give_way_as_lone_founder(rack: &Rack) -> Result<()> {
         rack.pass_traffic(traffic)?;
     }
     rack.wait_on(0, "grep 'does not join.*has data' /var/log/cias/agent.log")?;
+    let boots = founder.boot_count();
     founder.run("ip address | grep -F ' 10.254.0.1/' && touch /run/cias/give-way")?;
 
+    // No command may run there meanwhile: sysvinit's SIGSTOP to all would stop its nsenter for good.
+    rack.retry(|| {
+        ensure!(founder.boot_count() > boots, "the founder has not rebooted");
+        Ok(())
+    })?;
     rack.wait_on(0, "cias status | grep -F '(node, 10.254.0.1)'")?;
     rack.wait_until_joined(3)?;
     founder.run("grep -r precious /data/*/cias-recovery/other-chunks-*")?;
