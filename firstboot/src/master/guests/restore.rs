@@ -1,6 +1,7 @@
 //! Restores a guest on this node from an archive. Only the disks that were lost come from the
 //! archive: a VM keeps its current settings and all disks that this node reaches.
 
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Result, bail};
@@ -54,19 +55,33 @@ impl GuestRestore<'_> {
             trigger: self.trigger,
         };
         let mut archive = chooser.newest_verified(planned)?;
-        let firewall = root.path(&config::firewall_file(guest.id));
-        let rules = files::read_editable(&firewall)?;
+        let mut kept = Vec::new();
+        for path in self.files_that_a_restore_replaces(&guest) {
+            kept.push((files::read_editable(&path)?, path));
+        }
         let unpacked = with_retries(self.system, || self.unpack(&guest, &archive.path));
-        // Even a restore that fails replaces or deletes the guest's firewall rules.
-        match rules {
-            Some(rules) => write_shared(&firewall, files::encode_lossless(&rules))?,
-            None => files::remove(&firewall)?,
+        for (text, path) in kept {
+            write_or_remove(&path, text.as_deref())?;
         }
         unpacked?;
 
         let notes = self.apply_settings(&text, &guest, Some(&archive.guest))?;
         archive.notes.extend(notes);
         Ok(archive)
+    }
+
+    /// Even a restore that fails replaces or deletes the guest's firewall rules, and the scripts that
+    /// an `OpenVZ` container has on this node.
+    fn files_that_a_restore_replaces(&self, guest: &GuestConfig) -> Vec<PathBuf> {
+        let root = &self.system.root;
+        let mut paths = vec![root.path(&config::firewall_file(guest.id))];
+        if guest.kind == GuestKind::OpenVz {
+            let config = root.path(&guest.kind.config_file(self.node_name, guest.id));
+            paths.extend(
+                CONTAINER_SCRIPT_EXTENSIONS.map(|extension| config.with_extension(extension)),
+            );
+        }
+        paths
     }
 
     /// Finishes a restore that was interrupted after its disks were written, and returns notes for
@@ -216,12 +231,8 @@ impl GuestRestore<'_> {
                 root.path(config)
                     .with_file_name(format!("{id}.{extension}"))
             };
-            match files::read_editable(&beside(self.previous_config))? {
-                Some(text) => {
-                    write_shared(&beside(restored_config), files::encode_lossless(&text))?
-                }
-                None => files::remove(&beside(restored_config))?,
-            }
+            let current = files::read_editable(&beside(self.previous_config))?;
+            write_or_remove(&beside(restored_config), current.as_deref())?;
         }
         Ok(())
     }
@@ -261,6 +272,13 @@ impl GuestRestore<'_> {
             files::remove(&root.path(copy))?;
         }
         Ok(merged.notes)
+    }
+}
+
+fn write_or_remove(path: &Path, text: Option<&str>) -> Result<()> {
+    match text {
+        Some(text) => write_shared(path, files::encode_lossless(text)),
+        None => files::remove(path),
     }
 }
 

@@ -590,3 +590,37 @@ fn a_container_is_restored_under_the_same_rules_and_into_no_existing_directory()
         assert!(!root.exists("/etc/pve/nodes/b/openvz/101.umount"));
     }
 }
+
+#[test]
+fn a_container_that_is_restored_on_its_own_node_gets_no_script_from_the_archive() {
+    let archive = "/mnt/mfs/a/dump/vzdump-openvz-101-2020_01_08-02_00_01.tar.gz";
+    let config = "HOSTNAME=\"ct\"\nVE_PRIVATE=\"/var/lib/vz/private/101\"\n";
+    let file = |extension: &str| format!("/etc/pve/nodes/b/openvz/101.{extension}");
+    let tree = cluster();
+    let root = tree.root();
+    put(&root, archive, "");
+    put(&root, &file("conf"), config);
+    put(&root, &file("mount"), "current");
+
+    let record = MoveRecord::automatic(GuestMove {
+        kind: GuestKind::OpenVz,
+        ..GuestMove::new(101, "b", "b", MoveMethod::Restore(archive.to_owned()))
+    });
+    let disks = GuestConfig::read(&root, &file("conf"))
+        .unwrap()
+        .disk_sharing;
+    record.take_guest(&root, disks).unwrap();
+    let writer = root.clone();
+    let fake = Fake::default()
+        .prints("tar", config)
+        .does("vzrestore", move || {
+            put(&writer, &file("mount"), "archived");
+            put(&writer, &file("umount"), "archived");
+            put(&writer, &file("conf"), config);
+        });
+
+    let outcome = finish_move(&root, &fake);
+    assert!(outcome.contains("RESTORED"), "{outcome}");
+    assert_eq!(root.read_text(&file("mount")).unwrap(), "current");
+    assert!(!root.exists(&file("umount")));
+}
