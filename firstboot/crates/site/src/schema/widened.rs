@@ -24,6 +24,7 @@ pub fn first_release_of_value(path: &str, value: &Value) -> Option<&'static str>
             let kind = text.split_whitespace().next().unwrap_or_default();
             !kind.contains("ed25519") && keys::public_key(text).is_err()
         }
+        "storage.type" => text == "nvmeof",
         _ => false,
     };
     is_new.then_some("0.4.0")
