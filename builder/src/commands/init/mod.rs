@@ -6,7 +6,6 @@ use anyhow::Result;
 use cias_host::interrupt::Interrupt;
 use cias_host::outcome::ErrorClass;
 use cias_host::{files, text};
-use cias_machine::install::site_check;
 use cias_site::{Finding, ProxmoxVersion};
 use serde_json::json;
 
@@ -121,7 +120,7 @@ fn choose_target(args: &InitArgs) -> Result<(SiteTarget, Option<ProxmoxVersion>)
     } else {
         return Ok((SiteTarget::assume("--proxmox-version 9"), None));
     };
-    let version = site_check::version_of(target.family.platform());
+    let version = target.family.platform().site_version();
     Ok((target, Some(version)))
 }
 

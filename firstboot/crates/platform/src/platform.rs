@@ -38,6 +38,14 @@ impl Platform {
             Self::Pve9 => "Proxmox VE 9",
         }
     }
+
+    /// The value of `proxmox.version` that stands for this platform.
+    pub fn site_version(self) -> cias_site::ProxmoxVersion {
+        match self {
+            Self::Pve3 => cias_site::ProxmoxVersion::Pve3,
+            Self::Pve9 => cias_site::ProxmoxVersion::Pve9,
+        }
+    }
 }
 
 #[cfg(test)]

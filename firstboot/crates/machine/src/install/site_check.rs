@@ -3,7 +3,7 @@
 use anyhow::Result;
 use cias_host::outcome::ErrorClass;
 use cias_platform::{Platform, installer};
-use cias_site::{ProxmoxVersion, Site, keys, values};
+use cias_site::{Site, keys, values};
 
 use super::preinstall::choose::glob_matches;
 use super::storage_check;
@@ -91,18 +91,10 @@ pub fn unsupported_keys(platform: Platform, site: &Site) -> Vec<(String, String,
     findings
 }
 
-/// The value of `proxmox.version` that stands for `platform`.
-pub fn version_of(platform: Platform) -> ProxmoxVersion {
-    match platform {
-        Platform::Pve3 => ProxmoxVersion::Pve3,
-        Platform::Pve9 => ProxmoxVersion::Pve9,
-    }
-}
-
 /// The finding for a site that is made for the other platform, which may erase another disk.
 fn other_version(platform: Platform, site: &Site) -> Option<(String, String, String)> {
     let named = site.proxmox.version?.number();
-    let found = version_of(platform).number();
+    let found = platform.site_version().number();
     (named != found).then(|| {
         (
             "proxmox.version".to_owned(),
