@@ -45,7 +45,9 @@ fn added_packages_and_missing_features_are_reported() {
         }
     }
 
-    let json = output_of(&bench, "check site.toml --json --without moosefs", 0);
+    let output = bench.run(&["check", "site.toml", "--json", "--without", "moosefs"]);
+    assert!(output.status.success());
+    let json = String::from_utf8(output.stdout).unwrap();
     let report: serde_json::Value = serde_json::from_str(&json).unwrap();
     assert_eq!(report["shipped"], serde_json::json!(["cias-keepalived"]));
     assert!(

@@ -15,13 +15,6 @@ pub fn by_hand(more: &str) -> Node {
         "invoke-rc.d",
         Some("test \"$1 $2\" != 'pve-cluster stop' || /bin/rm -rf $ROOT/etc/pve/local $ROOT/etc/pve/*.cfg"),
     );
-    node.stub(
-        "update-rc.d",
-        Some(
-            "test $2 = disable && from=S to=K20 || { from=K to=S20; }\n\
-             for link in $ROOT/etc/rc2.d/$from??$1; do test ! -L $link || /bin/mv $link $ROOT/etc/rc2.d/$to$1; done",
-        ),
-    );
     node.stub("create_pmxcfs_db", Some(CREATE_DATABASE_SCRIPT));
     node.stub("ping", Some("true"));
     node.stub(

@@ -12,7 +12,8 @@ const COMMANDS: [(&str, &str); 11] = [
     ),
     (
         "update-rc.d",
-        "for link in $ROOT/etc/rc2.d/K??$1; do test ! -L $link || /bin/mv $link $ROOT/etc/rc2.d/S20$1; done",
+        "test $2 = disable && from=S to=K20 || { from=K to=S20; }\n\
+         for link in $ROOT/etc/rc2.d/$from??$1; do test ! -L $link || /bin/mv $link $ROOT/etc/rc2.d/$to$1; done",
     ),
     ("udevadm", "true"),
     ("reboot", "true"),
