@@ -14,6 +14,9 @@ use tempfile::TempDir;
 /// The lab's own address on the segment, which is the servers' default route.
 pub(crate) const LAB_ADDRESS: &str = "10.0.0.254";
 
+/// The lab's address in the nodes' network, which its sites name in `moosefs.clients`.
+pub(crate) const METADATA_CLIENT_ADDRESS: &str = "10.254.255.254";
+
 /// What the names of our namespaces begin with; the process id follows.
 const NAMESPACE_PREFIX: &str = "cias-lab-";
 

@@ -5,7 +5,7 @@ use super::job::JobSize::{self, Containers, OneProcessor, Soak, WholeMachine};
 use crate::base::ImageVariant;
 use crate::{scenarios, soak};
 
-/// The jobs that every run completes, the longest first. `ci/test` has run `master-dies` before.
+/// The jobs that every run begins with. `ci/test` has run `master-dies` before.
 pub(super) const CORE: &[&str] = &[
     "upgrade",       // from the last release
     "maintenance@9", // `cias maintenance`, and the Master is switched by hand
@@ -90,6 +90,10 @@ fn scenario_cost(name: &str) -> (JobSize, u32) {
         | "restores"
         | "founder-reinstalled"
         | "no-data-disk"
+        | "closed-storage"
+        | "corosync-split"
+        | "database-guest"
+        | "silent-ports"
         | "two-sites"
         | "mini-pcs"
         | "upgrade" => (Containers, 400),

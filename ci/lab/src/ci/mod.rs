@@ -29,6 +29,10 @@ const REFERENCE_INSTALL_TIME: Duration = Duration::from_mins(2);
 /// At most one job starts in this time, because a cluster is busiest while it boots.
 const START_INTERVAL: Duration = Duration::from_secs(5);
 
+/// How long after the budget's end a job of the core may still begin. A very slow machine must end
+/// with a table, and not be stopped by its CI service.
+const CORE_EXTENSION: Duration = Duration::from_mins(8);
+
 /// The results that come with the repository, from which a new machine starts.
 const SHARED_RESULTS: &str = "ci/results.jsonl";
 
@@ -106,7 +110,8 @@ pub fn run(options: &CiOptions, work: &Path) -> Result<()> {
 
         let left = budget.saturating_sub(start.elapsed());
         let occupied: Vec<_> = running.iter().map(JobProcess::occupancy).collect();
-        if let Some(index) = schedule::next_job(&waiting, &occupied, left, slowdown) {
+        let may_start = start.elapsed() < budget.saturating_add(CORE_EXTENSION);
+        if may_start && let Some(index) = schedule::next_job(&waiting, &occupied, left, slowdown) {
             let job = waiting.remove(index);
             eprintln!(
                 "lab: {} begins at {} s",

@@ -3,7 +3,7 @@
 
 use anyhow::{Context, Result, ensure};
 use cias_host::runner::Command;
-use toml_edit::{ArrayOfTables, DocumentMut, Item, Table, value};
+use toml_edit::{Array, ArrayOfTables, DocumentMut, Item, Table, value};
 
 use super::fleet::{DiskTemplate, Fleet, unpin_founder};
 use super::install_run::{self, BOOT_TIMEOUT, PHASES_FILE};
@@ -13,7 +13,7 @@ use crate::backends::qemu::guest;
 use crate::backends::qemu::guest::QemuGuest;
 use crate::context::Lab;
 use crate::nas::Nas;
-use crate::net::{LAB_ADDRESS, LabNetwork};
+use crate::net::{LAB_ADDRESS, LabNetwork, METADATA_CLIENT_ADDRESS};
 use crate::phases::PhaseTimes;
 use crate::sink::MessageSink;
 use crate::sink::http::{self, WebhookPost};
@@ -52,6 +52,7 @@ fn add_services_to_site(site: &mut DocumentMut) {
     unpin_founder(site);
     site["network"]["wan_address"] = value(format!("{}/24", WAN_ADDRESSES.0));
     site["network"]["wan_gateway"] = value(WAN_ADDRESSES.1);
+    site["moosefs"]["clients"] = value(Array::from_iter([METADATA_CLIENT_ADDRESS]));
     let mut nas = Table::new();
     nas["name"] = value(NAS.0);
     nas["address"] = value(NAS.1);

@@ -9,10 +9,7 @@ use cias_host::system::Sysroot;
 use cias_site::installed;
 
 use super::Rack;
-use crate::net::LabNetwork;
-
-/// The lab's address in the nodes' network, which a rack's site names in `moosefs.clients`.
-pub(crate) const METADATA_CLIENT_ADDRESS: &str = "10.254.255.254";
+use crate::net::{LabNetwork, METADATA_CLIENT_ADDRESS};
 
 /// Gives the lab its [`METADATA_CLIENT_ADDRESS`].
 pub(crate) fn reach_metadata_server(net: &LabNetwork) -> Result<()> {

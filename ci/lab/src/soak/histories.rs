@@ -7,7 +7,7 @@ use cias_firstboot::master::elector::shutdown;
 use cias_firstboot::services::moosefs::history;
 
 use super::round::SoakRound;
-use crate::rack::METADATA_CLIENT_ADDRESS;
+use crate::net::METADATA_CLIENT_ADDRESS;
 
 /// Succeeds if a node's chunkserver runs.
 const CHUNKSERVER_RUNS: &str = "mfschunkserver test 2>&1 | grep pid:";
