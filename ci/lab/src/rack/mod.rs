@@ -41,6 +41,7 @@ use crate::net::{LabNetwork, METADATA_CLIENT_ADDRESS};
 use crate::node_shell::ELECTOR_PID;
 use crate::sink::MessageSink;
 use crate::sink::smtp::{self, Mail};
+use crate::site::LabSite;
 use crate::{cache, wait};
 
 /// The longest that anything may take.
@@ -184,6 +185,18 @@ impl<'n> Rack<'n> {
             "lan",
         ]))?;
         Ok(())
+    }
+
+    /// Lets the site's SSH key log in to the first server's cluster, which on a real server the
+    /// installer does. Returns the site with that key.
+    pub(crate) fn authorize_site_key(&self) -> Result<LabSite> {
+        let site = LabSite::in_directory(&self.image);
+        let key = std::fs::read_to_string(site.key.with_extension("pub"))?;
+        self.servers[0].run(&format!(
+            "echo '{}' >>/etc/pve/priv/authorized_keys",
+            key.trim()
+        ))?;
+        Ok(site)
     }
 
     /// Adds a server that was installed and never started.

@@ -17,8 +17,7 @@ use crate::harness::intruder::{self, IntruderKeys};
 use crate::harness::saved_clusters::{NODE_ADDRESSES, assert_one_cluster};
 use crate::harness::ssh_node::SshNode;
 use crate::net::LabNetwork;
-use crate::rack::{self, Rack};
-use crate::site::LabSite;
+use crate::rack::Rack;
 
 pub(crate) const SCENARIO: Scenario = Scenario {
     name: "attacker",
@@ -69,7 +68,7 @@ fn attacker(lab: &Lab) -> Result<()> {
 }
 
 fn join_under_attack(rack: &mut Rack) -> Result<()> {
-    let site = LabSite::in_directory(&rack::image::ensure(rack.lab)?);
+    let site = rack.authorize_site_key()?;
     let keys = IntruderKeys::make(&site, &rack.directory())?;
     let nodes = [0, 1].map(|index| SshNode {
         net: rack.net,

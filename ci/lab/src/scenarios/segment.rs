@@ -11,8 +11,8 @@ use crate::harness::saved_clusters::{CLUSTER_NAME, NODE_ADDRESSES};
 use crate::harness::ssh_node::SshNode;
 use crate::net::LabNetwork;
 use crate::node_shell::{PRINT_MEMBERS, online_count_is};
-use crate::rack::{self, Rack};
-use crate::site::{self, LabSite};
+use crate::rack::Rack;
+use crate::site;
 
 pub(crate) const TWO_SITES: Scenario = Scenario {
     name: "two-sites",
@@ -91,7 +91,7 @@ fn check_members(rack: &Rack, index: usize, cluster: &str, addresses: &[&str]) -
 fn check_founder_address_is_kept(rack: &mut Rack) -> Result<()> {
     const PRINT_SERIAL: &str = "cat /sys/class/dmi/id/product_serial";
 
-    let site = LabSite::in_directory(&rack::image::ensure(rack.lab)?);
+    let site = rack.authorize_site_key()?;
     let founder = SshNode {
         net: rack.net,
         key: &site.key,
