@@ -1,9 +1,11 @@
 //! A cluster with two corosync links.
 
 use super::{assert_refused, boot, install, output_of, wait_for_members};
+use crate::support::needs_fuse;
 
 #[test]
 fn a_joining_node_must_have_and_name_exactly_the_clusters_links() {
+    needs_fuse!();
     let lab = install(2);
     boot(&lab, "node1");
     lab.must_run(
