@@ -129,9 +129,7 @@ impl NicWatcher {
 
         self.probe(root, &nics)?;
         self.observed.follow_links(root, &nics);
-        let has_changed =
-            self.observed.probe.is_none() || bond::configured_nics(root)? != configured;
-        if has_changed {
+        if self.observed.probe.is_none() || is_reconfigured(root, &configured, &nics)? {
             return Ok(());
         }
 
@@ -287,6 +285,17 @@ impl NicWatcher {
                 .unwrap_or_default(),
         }
     }
+}
+
+/// Whether an administrator has changed the bond's `members` during a round, or has taken one of the
+/// probed `nics` for something else.
+fn is_reconfigured(root: &Sysroot, members: &[String], nics: &[RecordedNic]) -> Result<bool> {
+    for nic in nics {
+        if !members.contains(&nic.name) && bond::has_other_use(root, &nic.name)? {
+            return Ok(true);
+        }
+    }
+    Ok(bond::configured_nics(root)? != members)
 }
 
 /// Moves `nic` as its new `state` demands, and records the state last.

@@ -196,6 +196,32 @@ fn a_nic_is_probed_when_it_gets_a_link_unless_an_administrator_uses_it() {
 }
 
 #[test]
+fn a_nic_that_an_administrator_takes_while_it_is_probed_stays_out_of_the_bond() {
+    needs_root!();
+    let mut server = bonded_server(PINNED_FOUNDER);
+    let mut lan = TestNetwork::new();
+    plug(&mut server, "eth0", &mut lan);
+    server.start();
+    wait_for_states(&server, ["lan", "no-link"]);
+    expect_release(&server.node, "eth1");
+
+    // The agent brings a NIC up once it has found it unused. There it waits for the administrator.
+    server.node.stub(
+        "ip",
+        Some("while [ ! -e $ROOT/edited ]; do : >$ROOT/waits; /bin/sleep 0.05; done"),
+    );
+    server.node.put("sys/class/net/eth1/flags", "0x1002");
+    wait_until(&server, |node| node.path("waits").exists());
+
+    let edited = server.node.read(INTERFACES) + "iface vmbr1 inet manual\n\tbridge_ports eth1\n";
+    server.node.put(INTERFACES, &edited);
+    plug(&mut server, "eth1", &mut lan);
+    server.node.put("edited", "");
+    let_pass(20);
+    assert_eq!(server.node.read(INTERFACES), edited);
+}
+
+#[test]
 fn a_removal_that_a_power_cut_interrupted_is_finished() {
     needs_root!();
     let mut server = bonded_server(PINNED_FOUNDER);
