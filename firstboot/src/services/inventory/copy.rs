@@ -18,6 +18,9 @@ const RSYNC_TIMEOUT: Duration = Duration::from_mins(1);
 /// (docs/dev/facts.md 16).
 const SSH_COMMAND: &str = "ssh -o BatchMode=yes -o ConnectTimeout=10";
 
+/// The exit code of rsync for files that it could not transfer.
+const PARTIAL_TRANSFER: i32 = 23;
+
 /// The direction of a copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CopyDirection {
@@ -77,10 +80,20 @@ fn rsync(system: &System, direction: CopyDirection, is_dry_run: bool) -> Result<
         .arg(&target_dir)
         .env("HOME", "/root")
         .timeout(RSYNC_TIMEOUT);
-    let output = system
-        .runner
-        .run(&command)
-        .with_context(|| format!("copying {LOCAL_INVENTORY_DIR} to {target_dir}"))?;
+    let context = || format!("copying {LOCAL_INVENTORY_DIR} to {target_dir}");
+    let output = system.runner.output(&command).with_context(context)?;
+
+    // A founder writes the files at the end of its setup, and then sends them to the other nodes.
+    let is_not_written_yet = matches!(direction, CopyDirection::From(_))
+        && output.code == PARTIAL_TRANSFER
+        && output.stderr.contains("No such file or directory");
+    ensure!(
+        output.code == 0 || is_not_written_yet,
+        "{}: rsync ended with exit code {}: {}",
+        context(),
+        output.code,
+        output.stderr_summary()
+    );
 
     // rsync prints `<f.st...... NAME` for each file that is copied. Version 3.2 also prints
     // `created directory PATH`.

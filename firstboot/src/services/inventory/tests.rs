@@ -52,7 +52,9 @@ fn fake_rsync(root: Sysroot, other: &Arc<Mutex<Tree>>) -> Fake {
                 let Ok(text) = from.read_text(&path) else {
                     return Output {
                         code: 23,
-                        stderr: "link_stat failed".into(),
+                        stderr: format!(
+                            "rsync: [sender] link_stat \"{path}\" failed: No such file or directory (2)"
+                        ),
                         ..Output::default()
                     };
                 };
@@ -241,6 +243,20 @@ fn a_file_that_the_master_changes_after_the_copy_does_not_fail_the_step() {
 
     assert_eq!(step.check(&system).unwrap(), StepFinding::done());
     assert_eq!(new_step().check(&system).unwrap().todo.len(), 1);
+}
+
+#[test]
+fn a_node_that_joins_before_the_master_has_its_files_keeps_no_warning() {
+    let node = founding_master();
+    let root = with_guest(&node);
+    let master = Tree::from_text("/data/\n");
+    let fake = fake_rsync(root.clone(), &Arc::new(Mutex::new(master)));
+    let system = fake.on(root);
+    let step = MaintainInventory::new(&node.1, MasterRole::NotMaster);
+
+    assert_eq!(step.check(&system).unwrap().warnings, [""; 0]);
+    assert_eq!(step.apply(&system).unwrap(), [""; 0]);
+    assert_eq!(step.check(&system).unwrap(), StepFinding::done());
 }
 
 #[test]
