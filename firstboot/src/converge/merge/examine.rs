@@ -1,5 +1,5 @@
-//! Whether a founder may give up its cluster: only if it is known to have no other node, no guest
-//! and no data.
+//! Whether a founder may give up its cluster: only if it is known to have no other node, no guest,
+//! no data and no settings of its own.
 //!
 //! The mount of `MooseFS` is no evidence. Both clusters have the same VIP, so the mount may hang, or
 //! show the other cluster's files. The chunks on the data disks are read instead.
@@ -19,6 +19,7 @@ use cias_platform::guests::volume::LOCAL_STORAGE_PATH;
 use cias_platform::pmxcfs;
 use cias_site::gateway::ARCHIVE_ON_NODE;
 
+use super::own_settings::ensure_no_own_settings;
 use crate::cluster::last_cluster::MEMBER_OF_FILE;
 use crate::cluster::ledger_store;
 use crate::converge::adopt::rename::SETUP_STAGE;
@@ -120,10 +121,11 @@ fn ensure_unused(root: &Sysroot) -> Result<()> {
 }
 
 fn ensure_no_guests_or_data(root: &Sysroot, disks: &[String]) -> Result<()> {
-    if may_have_used_pmxcfs(root)?
-        && let Some(id) = GuestList::read(root)?.ids.keys().next()
-    {
-        bail!("it has the guest {id}");
+    if may_have_used_pmxcfs(root)? {
+        if let Some(id) = GuestList::read(root)?.ids.keys().next() {
+            bail!("it has the guest {id}");
+        }
+        ensure_no_own_settings(root)?;
     }
     ensure!(!root.try_exists(CEPH_CONF)?, "it has Ceph");
     ensure_no_files(root, &root.path(LOCAL_STORAGE_PATH))?;
@@ -189,6 +191,7 @@ mod tests {
 
     const CHUNK: &str = "/data/disk1/07/chunk_0000000000000007_00000001.mfs";
     const METADATA: &str = "/var/lib/mfs/metadata.mfs.back";
+    const FIREWALL: &str = "/etc/pve/firewall/cluster.fw";
 
     fn chunk_with(text: &str) -> String {
         [
@@ -208,6 +211,9 @@ mod tests {
         let root = tree.root();
         cluster::join(tree.path(), "m", 1, nodes);
         cluster::put(&root.path("/etc/pve/.vmlist"), "{}");
+        let site_file = root.path(cias_site::installed::SITE_FILE);
+        std::fs::create_dir_all(site_file.parent().unwrap()).unwrap();
+        cias_host::files::write(&site_file, cias_site::testing::example(), 0o600).unwrap();
         cluster::put(&root.path(path), text);
         tree
     }
@@ -234,6 +240,13 @@ mod tests {
                 LoneVerdict::Unused
             );
         }
+        for (path, text) in [
+            ("/etc/pve/user.cfg", "user:root@pam:1:0:::a@example.com::"),
+            ("/etc/pve/storage.cfg", "dir: local\n\ndir: a_mfs\n"),
+            (FIREWALL, "[RULES]\n\nIN ACCEPT -p vrrp # CIAS: the VIP\n"),
+        ] {
+            assert_eq!(verdict(&alone, path, text), LoneVerdict::Unused, "{path}");
+        }
         assert_eq!(
             verdict(&[("m", 1), ("off", 0)], GIVE_WAY_MARKER, ""),
             LoneVerdict::NotAlone
@@ -251,6 +264,13 @@ mod tests {
             (CHUNK, &chunk_with("a guest's disk"), "/data/disk1 has data"),
             ("/proc/mounts", "", "/data/disk1 is not mounted"),
             (CEPH_CONF, "", "Ceph"),
+            (
+                "/etc/pve/user.cfg",
+                "user:ann@pve:1:0::::::",
+                "user ann@pve",
+            ),
+            ("/etc/pve/storage.cfg", "cifs: office\n", "storage office"),
+            (FIREWALL, "[OPTIONS]\nenable: 1\n", "firewall"),
             ("/var/lib/vz/images/7/disk.raw", "x", "disk.raw"),
             ("/var/lib/vz", "no directory", "reading "),
         ] {

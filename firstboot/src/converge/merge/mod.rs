@@ -1,9 +1,11 @@
 //! A lone founder gives up its cluster, and joins another one of its site as a new server. Its files
 //! are set aside, and none is deleted.
 //!
-//! The founder has stopped before, which is on disk. So after a power cut all of this is repeated.
+//! The agent first records on disk that the founder has stopped, so a merge that a power cut
+//! interrupts begins again.
 
 pub(crate) mod examine;
+mod own_settings;
 
 use anyhow::{Result, ensure};
 use cias_host::files;
@@ -19,8 +21,8 @@ use crate::services::moosefs::shutdown;
 use crate::services::recovery::{chunks, settings, store};
 use crate::state::pause;
 
-/// Reboots a founder that has stopped as a new server, if it is unused. The caller has taken its
-/// addresses away, so no client can change that any more.
+/// Turns an unused founder into a new server, and reboots it. The caller has taken its addresses
+/// away, so no client can begin to use it meanwhile.
 pub(crate) fn start_over_if_unused(system: &System) -> Result<LoneVerdict> {
     let root = &system.root;
     if !root.try_exists(pause::REJOIN_MARKER)? {

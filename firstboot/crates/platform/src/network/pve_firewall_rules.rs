@@ -59,6 +59,14 @@ pub fn update(root: &Sysroot, wanted: &[AcceptRule]) -> Result<()> {
     })
 }
 
+/// Whether the datacenter's firewall has any rule or option besides ours.
+pub fn has_administrators_lines(root: &Sysroot) -> Result<bool> {
+    let text = pmxcfs::read_or_empty(root, &pmxcfs::path(CLUSTER_FIREWALL))?;
+    let is_ours =
+        |line: &str| line.is_empty() || line == RULES_HEADING || line.contains(OWN_COMMENT);
+    Ok(!text.lines().map(str::trim).all(is_ours))
+}
+
 fn edit(text: &str, record: &str, wanted: &[AcceptRule]) -> String {
     let was_added = |rule: &str| record.lines().any(|line| line == rule);
     let is_outdated = |line: &str| {
