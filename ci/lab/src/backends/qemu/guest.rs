@@ -1,7 +1,8 @@
 //! One virtual server: QEMU under emulation, with its console in a file.
 
 use std::fmt::Write as _;
-use std::io::{Read, Write};
+use std::fs::File;
+use std::io::Write;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -9,7 +10,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
+use nix::sys::stat::Mode;
+use nix::unistd::{Pid, mkfifo};
 use serde_json::json;
 
 use crate::backends::qemu::cpu_limit::CpuLimit;
@@ -48,7 +50,7 @@ pub(crate) struct QemuGuest<'n> {
     net: &'n LabNetwork,
     taps: Vec<String>,
     qemu: Child,
-    console: UnixStream,
+    keyboard: File,
     directory: PathBuf,
     name: String,
     /// Dropped after QEMU is killed: a control group can only be removed once its process has
@@ -67,7 +69,7 @@ impl<'n> QemuGuest<'n> {
         std::fs::create_dir_all(directory)
             .with_context(|| format!("making {}", directory.display()))?;
         let file = |what: &str| directory.join(format!("{}.{what}", machine.name));
-        for old in ["console", "tty", "qmp"] {
+        for old in ["console", "tty.in", "tty.out", "qmp"] {
             crate::cache::remove(&file(old))?;
         }
 
@@ -83,13 +85,10 @@ impl<'n> QemuGuest<'n> {
         command.arg("qemu-system-x86_64");
         command.args(machine.qemu_args());
 
-        let tty = file("tty");
-        let log = file("console");
-        command.arg("-chardev").arg(format!(
-            "socket,id=tty,path={},server=on,wait=off,logfile={}",
-            tty.display(),
-            log.display()
-        ));
+        let keyboard = create_serial_files(&file("tty.in"), &file("tty.out"), &file("console"))?;
+        command
+            .arg("-chardev")
+            .arg(format!("pipe,id=tty,path={}", file("tty").display()));
         command.args([
             "-serial",
             "chardev:tty",
@@ -127,7 +126,7 @@ impl<'n> QemuGuest<'n> {
             command.args(["-nic", "none"]);
         }
 
-        let errors = std::fs::File::create(file("qemu")).context("making QEMU's log")?;
+        let errors = File::create(file("qemu")).context("making QEMU's log")?;
         let mut qemu = command
             .stdin(Stdio::null())
             .stdout(Stdio::null())
@@ -144,10 +143,9 @@ impl<'n> QemuGuest<'n> {
                         .trim()
                 );
             }
-            Ok(UnixStream::connect(&tty).ok())
+            Ok(UnixStream::connect(file("qmp")).ok())
         })?;
-        let console = connected.context("QEMU opened no console within 30 s")?;
-        spawn_console_drain(&console)?;
+        connected.context("QEMU opened no monitor within 30 s")?;
         let share = machine
             .cpu_percent
             .map(|percent| CpuLimit::apply(qemu.id(), percent))
@@ -159,7 +157,7 @@ impl<'n> QemuGuest<'n> {
             net,
             taps,
             qemu,
-            console,
+            keyboard,
             directory,
             name,
             _cpu_limit: share,
@@ -201,7 +199,7 @@ impl<'n> QemuGuest<'n> {
                 if console.contains(GETTY_FOLLOWS) && last_enter.elapsed() >= PROMPT_RETRY_INTERVAL
                 {
                     last_enter = Instant::now();
-                    (&guest.console)
+                    (&guest.keyboard)
                         .write_all(b"\r")
                         .context("pressing Enter")?;
                 }
@@ -260,7 +258,7 @@ impl<'n> QemuGuest<'n> {
 
     /// Types on the console.
     pub(crate) fn send(&mut self, text: &str) -> Result<()> {
-        self.console
+        self.keyboard
             .write_all(text.as_bytes())
             .with_context(|| format!("typing on the console of {}", self.name))
     }
@@ -444,14 +442,16 @@ impl Drop for QemuGuest<'_> {
     }
 }
 
-/// Reads and drops what the guest prints: QEMU logs it, and a full socket would block the guest.
-fn spawn_console_drain(console: &UnixStream) -> Result<()> {
-    let mut reader = console.try_clone().context("sharing the console")?;
-    std::thread::spawn(move || {
-        let mut buffer = [0; 4096];
-        while reader.read(&mut buffer).is_ok_and(|count| count > 0) {}
-    });
-    Ok(())
+/// Creates the two files of a serial port, and returns the end to type into. QEMU writes straight to
+/// `console`, because its log of a socket repeats each character for which the socket had no room.
+fn create_serial_files(input: &Path, output: &Path, console: &Path) -> Result<File> {
+    File::create(console).with_context(|| format!("making {}", console.display()))?;
+    std::fs::hard_link(console, output).with_context(|| format!("making {}", output.display()))?;
+    mkfifo(input, Mode::S_IRWXU).with_context(|| format!("making {}", input.display()))?;
+
+    // Opening a pipe only for writing would wait for QEMU.
+    let keyboard = File::options().read(true).write(true).open(input);
+    keyboard.with_context(|| format!("opening {}", input.display()))
 }
 
 /// Text without escape sequences and control characters, but with its lines.
