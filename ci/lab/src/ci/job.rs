@@ -26,9 +26,10 @@ impl JobSize {
     pub(super) fn load(self, slowdown: f64) -> f64 {
         // Only the timers' part of the load grows: the rest takes longer instead.
         let growth = slowdown.sqrt();
+        // Clusters and soaks take about 30 % on average. The rest is for their peaks.
         match self {
-            Self::Containers => (45.0 * growth).min(100.0),
-            Self::Soak => (66.0 * growth).min(100.0),
+            Self::Containers => (38.0 * growth).min(100.0),
+            Self::Soak => (50.0 * growth).min(100.0),
             Self::OneProcessor => 100.0,
             Self::WholeMachine => MACHINE_CAPACITY,
         }
