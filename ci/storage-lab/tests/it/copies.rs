@@ -11,10 +11,10 @@ use storage_lab::{Cluster, Guest, Host, Node, Workload, output_of, wait_until};
 
 /// Where the checksums and the data begin in a chunk file.
 const CHECKSUMS: usize = 4096;
-const HEADER_BYTES: usize = 8192;
+pub const HEADER_BYTES: usize = 8192;
 
 /// Node 0 has the Master and a mount, and each of the others a chunkserver and a mount.
-fn start(chunkservers: usize) -> Result<Option<Cluster>> {
+pub fn start(chunkservers: usize) -> Result<Option<Cluster>> {
     let Some(plan) = crate::plan(chunkservers + 1) else {
         return Ok(None);
     };
@@ -32,11 +32,11 @@ fn command_in_mount(node: &Node, script: &str) -> std::process::Command {
     command
 }
 
-fn shell(node: &Node, script: &str) -> Result<String> {
+pub fn shell(node: &Node, script: &str) -> Result<String> {
     output_of(&mut command_in_mount(node, script))
 }
 
-fn write(file: &str, text: &str) -> String {
+pub fn write(file: &str, text: &str) -> String {
     format!("printf {text} | dd of={file} conv=fsync,notrunc status=none")
 }
 

@@ -1,5 +1,7 @@
 //! Tests of the patched MooseFS, and of the lab that they run in.
 
+mod background;
+mod clock;
 mod connection;
 mod copies;
 mod lab;

@@ -5,9 +5,10 @@ use std::os::unix::fs::MetadataExt;
 
 use anyhow::Result;
 use storage_lab::Daemon::{Chunkserver, Master, Mount};
-use storage_lab::{Node, wait_until};
+use storage_lab::{Cluster, Node, wait_until};
 
 use crate::connection::{CLIENT_PORT, Connection, STATFS};
+use crate::copies::{shell, write};
 
 const CHUNKSERVER_PORT: u16 = 9420;
 const DATA_PORT: u16 = 9422;
@@ -16,6 +17,8 @@ const REGISTER: u32 = 100;
 const CURRENT_LOAD: u32 = 103;
 const MASTER_ACK: u32 = 104;
 const CREATE: u32 = 110;
+const REPLICATE: u32 = 150;
+const CHUNK_OPERATION: u32 = 152;
 const READ_CHUNK: u32 = 432;
 const WRITE_CHUNK: u32 = 434;
 const TRUNCATE: u32 = 464;
@@ -58,6 +61,104 @@ fn is_write_accepted(client: &mut Connection, inode: u32) -> Result<bool> {
         client.answer_to(STATFS)?;
     }
     Ok(!is_refused)
+}
+
+/// Asks to write the first chunk of `file`. Returns the connection, which has the chunk's lock if
+/// there is no refusal, and the answer without its id.
+fn ask_to_write(cluster: &Cluster, file: &str) -> Result<(Connection, Vec<u8>)> {
+    // Without this flag, the server refuses until it has added up the free space.
+    const MAY_USE_RESERVE: u8 = 4;
+
+    let inode = cluster.node(0).mount().join(file).metadata()?.ino();
+    let head = [2, inode.try_into()?, 0].map(u32::to_be_bytes);
+    let request = [head.as_flattened(), &[MAY_USE_RESERVE]].concat();
+    let mut client = Connection::change_and_ask(cluster, "writer")?;
+    client.send(WRITE_CHUNK, &request)?;
+    let answer = client.answer_to(WRITE_CHUNK)?.split_off(4);
+    Ok((client, answer))
+}
+
+/// Locks the first chunk of `file` for as long as the connection lasts.
+pub fn lock_chunk(cluster: &Cluster, file: &str) -> Result<Connection> {
+    let (client, answer) = ask_to_write(cluster, file)?;
+    assert!(answer.len() > 1, "refused with {answer:?}");
+    Ok(client)
+}
+
+/// How many chunks with a goal of two copies have only one, as the server reports it to CIAS.
+pub fn chunks_with_one_copy(cluster: &Cluster) -> Result<u32> {
+    const CHUNK_MATRIX: u32 = 516;
+    // A byte of status comes first. Each goal has a row of 11 counts.
+    const CELL: usize = 1 + (2 * 11 + 1) * 4;
+
+    let mut query = Connection::open(cluster.node(0), CLIENT_PORT)?;
+    query.send(CHUNK_MATRIX, &[])?;
+    let matrix = query.answer_to(CHUNK_MATRIX)?;
+    Ok(u32::from_be_bytes(matrix[CELL..CELL + 4].try_into()?))
+}
+
+#[test]
+fn an_unfinished_copy_is_not_counted() -> Result<()> {
+    const UNKNOWN_OPERATION: u8 = 6;
+
+    let Some(cluster) = crate::copies::start(1)? else {
+        return Ok(());
+    };
+    shell(cluster.node(0), &write("file", "data"))?;
+
+    // The stand-in answers as an unpatched chunkserver does, and so gets an ordinary replication.
+    let mut target = register(cluster.node(0), DATA_PORT)?;
+    target.send(CURRENT_LOAD, &[0; 6])?;
+    let order = loop {
+        let (kind, body) = target.wait_for(&[CHUNK_OPERATION, REPLICATE])?;
+        if kind == REPLICATE {
+            break body;
+        }
+        target.send(kind + 1, &[&body[..], &[UNKNOWN_OPERATION]].concat())?;
+    };
+    assert_eq!(chunks_with_one_copy(&cluster)?, 1);
+
+    target.send(REPLICATE + 1, &[&order[..12], &[0]].concat())?;
+    wait_until("the second copy", || {
+        chunks_with_one_copy(&cluster).unwrap() == 0
+    })
+}
+
+#[test]
+fn a_write_waits_for_a_scan_only_after_the_start() -> Result<()> {
+    const TRY_AGAIN: u8 = 45;
+
+    let Some(cluster) = crate::copies::start(1)? else {
+        return Ok(());
+    };
+    let master = cluster.node(0);
+    shell(master, &write("file", "old"))?;
+    let _scanning = register(master, DATA_PORT)?;
+    shell(master, &write("file", "new"))?;
+
+    // The scan may find the second copy, which a write would make stale.
+    master.set(Master, "REPLICATIONS_DELAY_INIT = 600")?;
+    master.reload(Master)?;
+    assert_eq!(ask_to_write(&cluster, "file")?.1, [TRY_AGAIN]);
+    Ok(())
+}
+
+#[test]
+fn a_busy_chunkserver_with_little_space_gets_its_copy() -> Result<()> {
+    let Some(plan) = crate::plan(2) else {
+        return Ok(());
+    };
+    // No copy may be made up for later.
+    let plan = plan.setting(Master, "CHUNKS_WRITE_REP_LIMIT = 0,0,0,0,0");
+    let cluster = plan.data_mib(768).daemons(1, &[]).start()?;
+    shell(cluster.node(0), &write("busy", "data"))?;
+    let _writer = lock_chunk(&cluster, "busy")?;
+    cluster.node(1).start(Chunkserver)?;
+    cluster.wait_for_chunkservers(2)?;
+
+    shell(cluster.node(0), &write("new", "data"))?;
+    assert_eq!(cluster.node(0).chunk_files().len(), 2);
+    Ok(())
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! The metadata server answers only after a change is synced, on its own disk and by metaloggers.
 
 use std::fs::{self, File};
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, symlink};
 
 use anyhow::Result;
 use storage_lab::Daemon::{Chunkserver, Master, Metalogger, Mount};
@@ -11,6 +11,10 @@ use crate::connection::{CLIENT_PORT, Connection, STATFS};
 
 const METALOGGER_PORT: u16 = 9419;
 const REGISTER_METALOGGER: u32 = 50;
+const CHANGE: u32 = 51;
+
+/// Version 4.57.5, and a timeout that no test reaches.
+const UNPATCHED_METALOGGER: &[u8] = b"\x01\0\x04\x39\x0a\xff\xff";
 
 fn confirm_change(cluster: &Cluster, name: &str) -> Result<()> {
     Connection::change_and_ask(cluster, name)?.answer_to(STATFS)?;
@@ -109,7 +113,7 @@ fn answers_wait_for_enough_metaloggers() -> Result<()> {
 
     // A stand-in for an unpatched metalogger, which nobody waits for.
     let mut unpatched = Connection::open(cluster.node(2), METALOGGER_PORT)?;
-    unpatched.send(REGISTER_METALOGGER, b"\x01\0\x04\x39\x0a\0\xff")?;
+    unpatched.send(REGISTER_METALOGGER, UNPATCHED_METALOGGER)?;
     client.answer_to(STATFS)?;
     assert_eq!(quorum_status(&cluster)?[4], "?");
     Ok(())
@@ -150,7 +154,9 @@ fn a_metalogger_has_on_disk_what_it_confirms() -> Result<()> {
     client.answer_to(STATFS)?;
     cluster.cut_power(&[1])?;
     assert!(text_of(node, Metalogger, "metadata_ml.mfs.back").contains("missed"));
-    assert!(log().contains("behind-the-gap") && !log().contains("torn"));
+    // The download has rotated the log.
+    let logs = text_of(node, Metalogger, "changelog_ml.1.mfs") + &log();
+    assert!(logs.contains("behind-the-gap") && !logs.contains("torn"));
     Ok(())
 }
 
@@ -217,4 +223,66 @@ fn the_takeovers_mount_waits_for_nobody() -> Result<()> {
     node.start(Mount)?;
     fs::create_dir(node.mount().join("unconfirmed"))?;
     Connection::change_and_ask(&cluster, "other address")?.assert_held()
+}
+
+/// The size of the logs of `daemon` that have changes which its metadata file `base` lacks.
+fn bytes_to_replay(node: &Node, daemon: storage_lab::Daemon, base: &str) -> Result<usize> {
+    let mut version = [0; 8];
+    File::open(node.state(daemon).join(base))?.read_exact_at(&mut version, 8)?;
+
+    let mut bytes = 0;
+    for entry in node.state(daemon).read_dir()? {
+        let name = entry?.file_name().to_string_lossy().into_owned();
+        if name.starts_with("changelog") {
+            let log = text_of(node, daemon, &name);
+            let last = log.lines().last().and_then(|line| line.split(':').next());
+            if last.and_then(|number| number.parse().ok()) >= Some(u64::from_be_bytes(version)) {
+                bytes += log.len();
+            }
+        }
+    }
+    Ok(bytes)
+}
+
+#[test]
+fn a_long_log_is_replaced_by_saved_metadata() -> Result<()> {
+    // A link's target is logged with three bytes for each of these. So they make a log of 15 MiB.
+    const LINKS: usize = 1300;
+    let target = "%".repeat(4000);
+
+    let Some(plan) = crate::plan(2) else {
+        return Ok(());
+    };
+    let cluster = start_master(plan)?;
+    let (master, follower) = (cluster.node(0), cluster.node(1));
+    follower.start(Metalogger)?;
+    master.start(Mount)?;
+    require(&cluster, 1)?;
+    let mut unpatched = Connection::open(master, METALOGGER_PORT)?;
+    unpatched.send(REGISTER_METALOGGER, UNPATCHED_METALOGGER)?;
+
+    // Nothing but the full hour may make a metalogger rotate that does not fetch each save.
+    let mut rotations = 0;
+    for number in 0..LINKS {
+        symlink(&target, master.mount().join(number.to_string()))?;
+        rotations += usize::from(unpatched.wait_for(&[CHANGE])?.1.len() == 1);
+    }
+    assert!(rotations <= 1);
+    wait_until("short logs", || {
+        bytes_to_replay(master, Master, "metadata.mfs.back").is_ok_and(|bytes| bytes < 5 << 20)
+            && bytes_to_replay(follower, Metalogger, "metadata_ml.mfs.back")
+                .is_ok_and(|bytes| bytes < 10 << 20)
+    })?;
+
+    // Both the server's own files and the metalogger's have every confirmed change.
+    cluster.cut_power(&[0, 1])?;
+    fs::remove_dir_all(follower.state(Master))?;
+    fs::rename(follower.state(Metalogger), follower.state(Master))?;
+    fs::remove_file(master.state(Master).join("quorum"))?;
+    for node in [master, follower] {
+        node.start(Master)?;
+        node.start(Mount)?;
+        assert_eq!(node.mount().read_dir()?.count(), LINKS);
+    }
+    Ok(())
 }

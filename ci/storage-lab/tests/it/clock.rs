@@ -1,0 +1,113 @@
+//! A step of the Master's clock pauses no writer, and ends nothing early.
+
+use std::fs::{self, File};
+use std::ops::Range;
+use std::os::unix::fs::{FileExt, MetadataExt};
+use std::process::Command;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use anyhow::{Context, Result};
+use storage_lab::Daemon::{Chunkserver, Master};
+use storage_lab::{Node, output_of, wait_until};
+
+use crate::copies::{shell, start, write};
+use crate::master::lock_chunk;
+
+const HOURS: i32 = 3 * 3600;
+
+fn hexadecimal(text: &str) -> Result<u64> {
+    Ok(u64::from_str_radix(text.trim_start_matches("0x"), 16)?)
+}
+
+/// Where a process has the kernel's vDSO, through which it reads the clocks.
+fn vdso_of(process: &str) -> Result<Range<u64>> {
+    let maps = fs::read_to_string(format!("{process}/maps"))?;
+    let line = maps.lines().find(|line| line.ends_with("[vdso]"));
+    let bounds: Vec<&str> = line.context("no vDSO")?.split(['-', ' ']).collect();
+    Ok(hexadecimal(bounds[0])?..hexadecimal(bounds[1])?)
+}
+
+/// The address of `clock_gettime` in the `vdso` of the process with this `memory`.
+fn find_clock_function(memory: &File, vdso: &Range<u64>) -> Result<u64> {
+    let mut library = vec![0; usize::try_from(vdso.end - vdso.start)?];
+    memory.read_exact_at(&mut library, vdso.start)?;
+    let copy = tempfile::NamedTempFile::new()?;
+    fs::write(&copy, library)?;
+
+    let symbols = output_of(Command::new("nm").arg("--dynamic").arg(copy.path()))?;
+    let mut lines = symbols.lines();
+    let line = lines.find(|line| line.contains(" __vdso_clock_gettime"));
+    Ok(vdso.start + hexadecimal(&line.context("no clock_gettime")?[..16])?)
+}
+
+/// Makes the wall clock of the metadata server differ from the machine's by `seconds`.
+///
+/// No library can be preloaded into a static program, and no namespace has its own wall clock. So
+/// this replaces `clock_gettime` in that one process, in the way that a debugger sets a breakpoint.
+fn shift_clock(node: &Node, seconds: i32) -> Result<()> {
+    // mov eax, SYS_clock_gettime; syscall; test edi, edi; jnz +7; add qword [rsi], seconds; ret
+    const CODE: &[u8] = b"\xb8\xe4\0\0\0\x0f\x05\x85\xff\x75\x07\x48\x81\x06";
+    let code = [CODE, &seconds.to_le_bytes(), b"\xc3"].concat();
+
+    let process = format!("/proc/{}", node.pid(Master).context("no server")?);
+    let vdso = vdso_of(&process)?;
+    let mut options = File::options();
+    let memory = options
+        .read(true)
+        .write(true)
+        .open(format!("{process}/mem"))?;
+    let function = find_clock_function(&memory, &vdso)?;
+
+    // The process must not be stopped inside the code that is replaced.
+    loop {
+        node.pause(Master)?;
+        let registers = fs::read_to_string(format!("{process}/syscall"))?;
+        let counter = registers.split_whitespace().last().unwrap_or_default();
+        if hexadecimal(counter).is_ok_and(|address| !vdso.contains(&address)) {
+            break;
+        }
+        node.resume(Master)?;
+    }
+    memory.write_all_at(&code, function)?;
+    node.resume(Master)
+}
+
+/// The Master's time, as a new file gets it.
+fn time_of(master: &Node) -> i64 {
+    let file = tempfile::tempfile_in(master.mount()).unwrap();
+    file.metadata().unwrap().ctime()
+}
+
+#[test]
+fn writers_go_on_when_the_clock_steps() -> Result<()> {
+    let Some(cluster) = start(2)? else {
+        return Ok(());
+    };
+    let master = cluster.node(0);
+    let real_time = i64::try_from(SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs())?;
+    shell(master, &write("file", "old"))?;
+
+    shift_clock(master, -HOURS)?;
+    assert!(time_of(master) < real_time - i64::from(HOURS / 2));
+    shell(master, &write("file", "new"))?;
+
+    // A step forward ends neither the lock of a writer, nor the maintenance of a chunkserver.
+    cluster.node(2).stop(Chunkserver)?;
+    let _writer = lock_chunk(&cluster, "file")?;
+    let locked_chunk = cluster.node(1).chunk_files().remove(0);
+    shift_clock(master, HOURS)?;
+    let stepped = time_of(master);
+    assert!(stepped > real_time + i64::from(HOURS / 2));
+    wait_until("the Master's timers", || time_of(master) > stepped + 1)?;
+    assert_eq!(shell(cluster.node(1), "cat file")?, "new");
+    assert!(locked_chunk.exists(), "the chunk has a new version");
+    let log = fs::read_to_string(master.state(Master).join("changelog.0.mfs"))?;
+    assert!(!log.contains("|CSDBOP(5,"), "the maintenance has ended");
+
+    // The log goes back and forth in time, and still replays.
+    master.kill(Master)?;
+    master.start(Master)?;
+    shell(master, &write("file", "end"))?;
+    assert_eq!(shell(master, "cat file")?, "end");
+    Ok(())
+}
