@@ -1,7 +1,6 @@
 //! A missing copy is made in the background, while guests go on writing.
 
-use std::fs::{self, File};
-use std::os::unix::fs::{FileExt, MetadataExt};
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime};
 
@@ -30,16 +29,15 @@ fn start(nodes: usize, running: usize) -> Result<Option<Cluster>> {
         .map(Some)
 }
 
-fn write_at(path: &Path, offset: u64, data: &[u8]) -> Result<()> {
-    let mut options = File::options();
-    let file = options.create(true).write(true).open(path)?;
-    file.write_all_at(data, offset)?;
-    Ok(file.sync_all()?)
+/// Writes through the Master's mount. `text` may have the escapes of `printf`.
+fn write_at(cluster: &Cluster, file: &str, offset: u64, text: &str) -> Result<()> {
+    let script = format!("{} oflag=seek_bytes seek={offset}", write(file, text));
+    shell(cluster.node(0), &script).map(drop)
 }
 
 /// Gives the first chunk of a file this length. It needs no space, but is copied like a full one.
-fn lengthen(path: &Path, length: u64) -> Result<()> {
-    write_at(path, length - 1, b"!")
+fn lengthen(cluster: &Cluster, file: &str, length: u64) -> Result<()> {
+    write_at(cluster, file, length - 1, "x")
 }
 
 /// Limits what `node` sends.
@@ -154,7 +152,7 @@ fn writes_go_on_while_their_chunk_is_copied() -> Result<()> {
     let (master, source, target) = (cluster.node(0), cluster.node(1), cluster.node(2));
     let (image, other) = (master.mount().join("disk.raw"), 6 * MIB);
     let guest = Guest::start(master, &image, Workload::Overwrites, 1)?;
-    lengthen(&image, 64 * MIB)?;
+    lengthen(&cluster, "disk.raw", 64 * MIB)?;
 
     limit_link(source, "20mbit")?;
     target.start(Chunkserver)?;
@@ -162,7 +160,8 @@ fn writes_go_on_while_their_chunk_is_copied() -> Result<()> {
         unfinished_length(target) > Some(other)
     })?;
     limit_link(source, "2mbit")?;
-    write_at(&image, other, &SAME_CHECKSUM)?;
+    let escapes = SAME_CHECKSUM.map(|byte| format!(r"\\{byte:o}"));
+    write_at(&cluster, "disk.raw", other, &escapes.concat())?;
     guest.wait_for_flushes(10)?;
     assert!(bytes_received(target)? < 32 * MIB);
     assert_eq!(chunks_with_one_copy(&cluster)?, 1);
@@ -191,8 +190,8 @@ fn a_locked_chunk_is_copied_at_half_speed_and_then_only_caught_up() -> Result<()
     let Some(cluster) = start(3, 1)? else {
         return Ok(());
     };
-    let (master, target) = (cluster.node(0), cluster.node(2));
-    lengthen(&master.mount().join("file"), LENGTH)?;
+    let target = cluster.node(2);
+    lengthen(&cluster, "file", LENGTH)?;
     let writer = lock_chunk(&cluster, "file")?;
 
     limit_link(cluster.node(1), "100mbit")?;
@@ -222,15 +221,14 @@ fn a_chunk_that_is_truncated_while_it_is_copied_gets_an_equal_copy() -> Result<(
         return Ok(());
     };
     let (master, source, target) = (cluster.node(0), cluster.node(1), cluster.node(2));
-    let path = master.mount().join("file");
-    write_at(&path, 0, &vec![1; 1 << 20])?;
-    lengthen(&path, 32 * MIB)?;
+    shell(master, "yes | head -c 1M >file")?;
+    lengthen(&cluster, "file", 32 * MIB)?;
 
     limit_link(source, "20mbit")?;
     target.start(Chunkserver)?;
     wait_until("the first blocks", || unfinished_length(target) > Some(MIB))?;
     shell(master, "truncate -s 100000 file")?;
-    lengthen(&path, 32 * MIB)?;
+    lengthen(&cluster, "file", 32 * MIB)?;
     limit_link(source, "10gbit")?;
 
     assert_copies_become_equal(&cluster)?;
@@ -244,7 +242,7 @@ fn an_unfinished_copy_is_deleted_when_the_master_is_gone() -> Result<()> {
         return Ok(());
     };
     let (master, target) = (cluster.node(0), cluster.node(2));
-    lengthen(&master.mount().join("file"), MIB)?;
+    lengthen(&cluster, "file", MIB)?;
     let _writer = lock_chunk(&cluster, "file")?;
     target.start(Chunkserver)?;
     wait_until("all blocks", || unfinished_length(target) == Some(MIB))?;
@@ -253,6 +251,7 @@ fn an_unfinished_copy_is_deleted_when_the_master_is_gone() -> Result<()> {
     wait_until("the deletion", || target.chunk_files().is_empty())
 }
 
+/// `CIAS_COPY_CUTS` asks for more rounds than one of each kind.
 #[test]
 fn power_cuts_during_a_copy_lose_no_flushed_block() -> Result<()> {
     const LENGTH: u64 = 8 * MIB;
@@ -265,9 +264,10 @@ fn power_cuts_during_a_copy_lose_no_flushed_block() -> Result<()> {
     let (master, target) = (cluster.node(0), cluster.node(2));
     let rounds = std::env::var("CIAS_COPY_CUTS").map_or(Ok(CUTS.len()), |text| text.parse())?;
     for (seed, victims) in (1..).zip(CUTS.into_iter().cycle().take(rounds)) {
-        let image = master.mount().join(format!("{seed}.raw"));
+        let name = format!("{seed}.raw");
+        let image = master.mount().join(&name);
         let guest = Guest::start(master, &image, Workload::Overwrites, seed)?;
-        lengthen(&image, LENGTH)?;
+        lengthen(&cluster, &name, LENGTH)?;
         target.kill(Chunkserver)?;
         guest.wait_for_flushes(3)?;
         let stale = target.chunk_files().pop().context("no chunk")?;
@@ -282,7 +282,7 @@ fn power_cuts_during_a_copy_lose_no_flushed_block() -> Result<()> {
             let length = newest.as_ref().and_then(|file| file.metadata().ok());
             let has_replaced =
                 target.chunk_files().len() as u64 == seed && newest != Some(stale.clone());
-            has_replaced && length.is_some_and(|file| file.size() >= progress.min(LENGTH))
+            has_replaced && length.is_some_and(|file| file.len() >= progress.min(LENGTH))
         })?;
         cluster.cut_power(victims)?;
         cluster.power_on(victims)?;

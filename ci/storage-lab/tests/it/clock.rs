@@ -2,7 +2,7 @@
 
 use std::fs::{self, File};
 use std::ops::Range;
-use std::os::unix::fs::{FileExt, MetadataExt};
+use std::os::unix::fs::FileExt;
 use std::process::Command;
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -73,9 +73,9 @@ fn shift_clock(node: &Node, seconds: i32) -> Result<()> {
 }
 
 /// The Master's time, as a new file gets it.
-fn time_of(master: &Node) -> i64 {
-    let file = tempfile::tempfile_in(master.mount()).unwrap();
-    file.metadata().unwrap().ctime()
+fn time_of(master: &Node) -> Result<i64> {
+    let time = shell(master, "stat -c %Z $(mktemp -p .)")?;
+    Ok(time.trim().parse()?)
 }
 
 #[test]
@@ -88,7 +88,7 @@ fn writers_go_on_when_the_clock_steps() -> Result<()> {
     shell(master, &write("file", "old"))?;
 
     shift_clock(master, -HOURS)?;
-    assert!(time_of(master) < real_time - i64::from(HOURS / 2));
+    assert!(time_of(master)? < real_time - i64::from(HOURS / 2));
     shell(master, &write("file", "new"))?;
 
     // A step forward ends neither the lock of a writer, nor the maintenance of a chunkserver.
@@ -96,9 +96,11 @@ fn writers_go_on_when_the_clock_steps() -> Result<()> {
     let _writer = lock_chunk(&cluster, "file")?;
     let locked_chunk = cluster.node(1).chunk_files().remove(0);
     shift_clock(master, HOURS)?;
-    let stepped = time_of(master);
+    let stepped = time_of(master)?;
     assert!(stepped > real_time + i64::from(HOURS / 2));
-    wait_until("the Master's timers", || time_of(master) > stepped + 1)?;
+    wait_until("the Master's timers", || {
+        time_of(master).unwrap() > stepped + 1
+    })?;
     assert_eq!(shell(cluster.node(1), "cat file")?, "new");
     assert!(locked_chunk.exists(), "the chunk has a new version");
     let log = fs::read_to_string(master.state(Master).join("changelog.0.mfs"))?;

@@ -5,9 +5,9 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::PathBuf;
 use std::process::{Child, Stdio};
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use storage_lab::Daemon::{Chunkserver, Master, Mount};
-use storage_lab::{Cluster, Guest, Host, Node, Workload, output_of, wait_until};
+use storage_lab::{Cluster, Guest, Host, Node, Workload, wait_until};
 
 /// Where the checksums and the data begin in a chunk file.
 const CHECKSUMS: usize = 4096;
@@ -32,8 +32,13 @@ fn command_in_mount(node: &Node, script: &str) -> std::process::Command {
     command
 }
 
+/// The output goes to a file, because a killed writer that still waits would keep a pipe open.
 pub fn shell(node: &Node, script: &str) -> Result<String> {
-    output_of(&mut command_in_mount(node, script))
+    let output = tempfile::NamedTempFile::new()?;
+    let mut command = command_in_mount(node, script);
+    let status = command.stdout(output.reopen()?).status()?;
+    ensure!(status.success(), "`{script}` ended with {status}");
+    Ok(fs::read_to_string(output)?)
 }
 
 pub fn write(file: &str, text: &str) -> String {
