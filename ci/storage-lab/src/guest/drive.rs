@@ -23,6 +23,7 @@ enum Request {
     Read = 0,
     Write = 1,
     Flush = 3,
+    WriteZeros = 6,
 }
 
 /// A guest's disk with Proxmox VE's default cache mode. QEMU ends when this is dropped.
@@ -76,7 +77,7 @@ impl Drive {
         let mut server = host
             .command("qemu-nbd")
             .args(options)
-            .args(["--cache=none", "--socket"])
+            .args(["--cache=none", "--discard=unmap", "--socket"])
             .arg(&socket)
             .args(["--image-opts", image])
             .stdin(Stdio::null())
@@ -124,6 +125,12 @@ impl Drive {
 
     pub fn write(&mut self, offset: u64, data: &[u8]) -> io::Result<()> {
         self.ask(Request::Write, offset, data.len(), data)
+    }
+
+    /// Asks the storage to free these bytes, as a guest's TRIM does. Unlike after a TRIM, they are
+    /// zeros even if the storage cannot do that.
+    pub fn discard(&mut self, offset: u64, length: usize) -> io::Result<()> {
+        self.ask(Request::WriteZeros, offset, length, &[])
     }
 
     pub fn flush(&mut self) -> io::Result<()> {

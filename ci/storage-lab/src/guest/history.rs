@@ -8,7 +8,7 @@ pub(super) const BLOCK_BYTES: usize = 4096;
 /// A disk may tear a write that was not flushed, but only between sectors.
 const SECTOR_BYTES: usize = 512;
 
-/// Writes are numbered from 1, and every sector names its write.
+/// Writes are numbered from 1, and every sector names its write. A discard is a write of zeros.
 #[derive(Clone, Debug, Default)]
 pub(super) struct History {
     seed: u64,
@@ -17,6 +17,8 @@ pub(super) struct History {
     flushed: BTreeMap<u64, u64>,
     /// The last write to each block since then.
     pending: BTreeMap<u64, u64>,
+    /// The last discard of each block.
+    discarded: BTreeMap<u64, u64>,
 }
 
 #[derive(Debug, Eq, PartialEq)]
@@ -48,6 +50,16 @@ impl History {
         data
     }
 
+    /// Notes a discard that is about to be sent, and returns its length in bytes.
+    pub fn discard(&mut self, blocks: Range<u64>) -> usize {
+        self.writes += 1;
+        for block in blocks.clone() {
+            self.pending.insert(block, self.writes);
+            self.discarded.insert(block, self.writes);
+        }
+        blocks.count() * BLOCK_BYTES
+    }
+
     /// Notes a flush that was acknowledged.
     pub fn flush(&mut self) {
         self.flushed.extend(std::mem::take(&mut self.pending));
@@ -61,10 +73,11 @@ impl History {
     pub fn damage(&self, block: u64, data: &[u8]) -> Option<Damage> {
         let flushed = *self.flushed.get(&block)?;
         let newest = *self.pending.get(&block).unwrap_or(&flushed);
+        let may_be_zeros = self.discarded.get(&block) >= Some(&flushed);
         data.chunks(SECTOR_BYTES).find_map(|sector| {
             let write = sector.first_chunk().copied().map_or(0, u64::from_be_bytes);
             if sector == [0; SECTOR_BYTES] {
-                Some(Damage::Zeros)
+                (!may_be_zeros).then_some(Damage::Zeros)
             } else if write > newest || sector != self.sector(block, write) {
                 Some(Damage::Garbled)
             } else {
@@ -102,6 +115,25 @@ mod tests {
         assert_eq!(history.damage(7, &old), Some(Damage::OlderWrite));
         assert_eq!(history.damage(7, &torn), Some(Damage::OlderWrite));
         assert_eq!(history.damage(7, &[0; BLOCK_BYTES]), Some(Damage::Zeros));
+    }
+
+    #[test]
+    fn a_flushed_discard_leaves_zeros_until_a_write_is_flushed() {
+        let zeros = [0; BLOCK_BYTES];
+        let mut history = History::new(1);
+        let old = history.write(7..8);
+        history.flush();
+        history.discard(7..8);
+        assert_eq!(history.damage(7, &old), None);
+        assert_eq!(history.damage(7, &zeros), None);
+
+        history.flush();
+        history.write(7..8);
+        assert_eq!(history.damage(7, &old), Some(Damage::OlderWrite));
+        assert_eq!(history.damage(7, &zeros), None);
+
+        history.flush();
+        assert_eq!(history.damage(7, &zeros), Some(Damage::Zeros));
     }
 
     #[test]

@@ -39,8 +39,12 @@ pub struct Record {
 
 impl Record {
     fn take_step(&mut self, drive: &mut Drive, step: &Step) -> io::Result<()> {
-        let data = self.history.write(step.blocks.clone());
-        drive.write(step.blocks.start * BLOCK_BYTES as u64, &data)?;
+        let offset = step.blocks.start * BLOCK_BYTES as u64;
+        if step.discards {
+            drive.discard(offset, self.history.discard(step.blocks.clone()))?;
+        } else {
+            drive.write(offset, &self.history.write(step.blocks.clone()))?;
+        }
         if step.flushes {
             drive.flush()?;
             self.history.flush();

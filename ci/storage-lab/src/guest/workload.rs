@@ -18,19 +18,23 @@ pub enum Workload {
     Sparse,
     /// Writes up to 2 MiB a second, and flushes about every 5 s.
     Stream,
+    /// Writes and discards runs of blocks in turn, and flushes after each third.
+    Discards,
 }
 
 /// One disk of each kind, with a name for its image.
-pub const DISKS: [(&str, Workload); 4] = [
+pub const DISKS: [(&str, Workload); 5] = [
     ("database.raw", Workload::Overwrites),
     ("sparse.raw", Workload::Sparse),
     ("sparse.qcow2", Workload::Sparse),
     ("copying.raw", Workload::Stream),
+    ("trimmed.raw", Workload::Discards),
 ];
 
 #[derive(Debug, Eq, PartialEq)]
 pub(super) struct Step {
     pub blocks: Range<u64>,
+    pub discards: bool,
     pub flushes: bool,
     /// The idle time after the step.
     pub rest: Duration,
@@ -39,13 +43,14 @@ pub(super) struct Step {
 impl Workload {
     /// Writes the old data. Its first MiB is never touched again, but shares a chunk with new data.
     pub(super) fn first_step(self) -> Step {
-        let end = if self == Self::Overwrites {
+        let end = if matches!(self, Self::Overwrites | Self::Discards) {
             5 * MIB
         } else {
             MIB
         };
         Step {
             blocks: 0..end,
+            discards: false,
             flushes: true,
             rest: Duration::ZERO,
         }
@@ -58,9 +63,11 @@ impl Workload {
                 Self::Overwrites => (random.u64(..4 * MIB), 1, true, 20),
                 Self::Sparse => (index / 20 % IMAGE_CHUNKS * CHUNK + index % 20, 1, true, 50),
                 Self::Stream => (index % 1000 * 16, 16, index % 150 == 10, 30),
+                Self::Discards => (random.u64(..4 * MIB), random.u64(1..48), index % 3 == 2, 20),
             };
             Step {
                 blocks: MIB + start..MIB + start + count,
+                discards: self == Self::Discards && index % 2 == 0,
                 flushes,
                 rest: Duration::from_millis(millis / 2 + random.u64(..=millis)),
             }
