@@ -4,6 +4,7 @@ mod background;
 mod clock;
 mod connection;
 mod copies;
+mod images;
 mod lab;
 mod master;
 mod memory;

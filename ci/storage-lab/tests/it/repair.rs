@@ -1,9 +1,10 @@
-//! What docs/how-to/repair-damaged-files.md tells an administrator to do by hand. `cias repair`
-//! needs whole nodes, and has the lab's scenario `repair`.
+//! What docs/how-to/free-space.md tells an administrator to do by hand. `cias repair` needs whole
+//! nodes, and has the lab's scenario `repair`.
 
 use std::os::unix::fs::MetadataExt;
 
 use anyhow::Result;
+use storage_lab::Daemon::{Chunkserver, Master, Mount};
 use storage_lab::{Drive, Node};
 
 const MIB: usize = 1 << 20;
@@ -17,12 +18,14 @@ fn stored_mib(node: &Node) -> Result<u64> {
 }
 
 #[test]
-fn an_image_shrinks_only_by_a_copy() -> Result<()> {
+fn on_a_2_6_kernel_an_image_shrinks_only_by_a_copy() -> Result<()> {
     let Some(plan) = crate::plan(1) else {
         return Ok(());
     };
-    let cluster = plan.start()?;
+    let cluster = plan.daemons(0, &[Master, Mount]).start()?;
     let node = cluster.node(0);
+    node.start_under(Chunkserver, &["setarch", "--uname-2.6"])?;
+    cluster.wait_for_chunkservers(1)?;
 
     for format in ["raw", "qcow2"] {
         let [image, shrunk] =

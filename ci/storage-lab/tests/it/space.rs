@@ -9,7 +9,9 @@ use std::process::Child;
 use anyhow::{Result, ensure};
 use nix::sys::statvfs::{Statvfs, statvfs};
 use storage_lab::Daemon::{Chunkserver, Master};
-use storage_lab::{Cluster, Guest, Host, Node, Plan, Workload, wait_until};
+use storage_lab::{Cluster, Drive, Guest, Host, Node, Plan, Workload, wait_until};
+
+use crate::images::{create_image, leave_waiting, open_queue};
 
 const PAGE: usize = 4096;
 const BLOCK: usize = 64 << 10;
@@ -159,6 +161,37 @@ fn space_can_be_freed_through_a_mount_on_which_many_writers_wait() -> Result<()>
     wait_for_success(node.command("truncate").arg("-s1").arg(&ballast).spawn()?)?;
     wait_for_success(node.command("rm").arg(ballast).spawn()?)?;
     writers.into_iter().try_for_each(wait_for_success)
+}
+
+#[test]
+fn a_read_passes_a_write_and_a_flush_that_wait_for_space() -> Result<()> {
+    const HOLE: u64 = 1 << 20;
+
+    let Some(plan) = crate::plan(1) else {
+        return Ok(());
+    };
+    let cluster = start_with_small_disks(plan)?;
+    let node = cluster.node(0);
+    create_image(node, "disk.raw", &[b'o'; PAGE])?;
+    let [mut writer, mut reader, mut overlapping] = open_queue(node, "disk.raw")?;
+    fill_disk(node)?;
+
+    writer.write(HOLE, &vec![b'n'; BLOCK])?;
+    leave_waiting(&mut writer, Drive::flush)?;
+    assert_eq!(reader.read(0, PAGE)?, [b'o'; PAGE]);
+    assert_eq!(reader.read(2 * HOLE, PAGE)?, [0; PAGE]);
+
+    std::thread::scope(|scope| {
+        let waiting = scope.spawn(|| overlapping.read(HOLE, PAGE));
+        reader.read(0, PAGE)?;
+        fs::remove_file(node.data().join("filler"))?;
+        node.sync()?;
+        assert_eq!(
+            waiting.join().expect("a read does not panic")?,
+            [b'n'; PAGE]
+        );
+        Ok(())
+    })
 }
 
 #[test]

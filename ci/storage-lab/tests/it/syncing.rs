@@ -2,6 +2,7 @@
 
 mod peers;
 mod torn;
+mod zeros;
 
 use std::fs;
 use std::path::PathBuf;
@@ -57,16 +58,35 @@ fn start_with_chunks(node: &Node, count: usize) -> Result<Master> {
 
 /// Starts the chunkserver again, with a `fault` of strace in the syncs of these files.
 fn restart_with_fault(node: &Node, fault: &str, files: &[PathBuf]) -> Result<Master> {
+    restart_with_injection(node, &[], "fsync,fdatasync", fault, files)
+}
+
+/// Starts the chunkserver again under `wrapper`, with a `fault` of strace in these system calls on
+/// these files.
+fn restart_with_injection(
+    node: &Node,
+    wrapper: &[&str],
+    calls: &str,
+    fault: &str,
+    files: &[PathBuf],
+) -> Result<Master> {
     node.stop(Chunkserver)?;
     node.sync()?;
-    let injection = format!("--inject=fsync,fdatasync:{fault}");
-    let mut wrapper = vec!["strace", "-Dfqq", "--trace=fsync,fdatasync", &injection];
+    let trace = format!("--trace={calls}");
+    let injection = format!("--inject={calls}:{fault}");
+    let mut wrapper = [wrapper, &["strace", "-Dfqq", &trace, &injection]].concat();
     for file in files {
         // strace compares the names that the node's own processes see.
         let name = file.to_str().and_then(|name| name.split_once("/root"));
         wrapper.extend(["-P", name.context("the file is not on a node")?.1]);
     }
     Master::start(node, &wrapper)
+}
+
+fn wait_for_syncs(node: &Node, count: usize) -> Result<()> {
+    wait_until(&format!("sync number {count}"), || {
+        node.log(Chunkserver).matches("sync(").count() >= count
+    })
 }
 
 #[test]
@@ -108,6 +128,68 @@ fn writes_that_arrive_during_a_sync_share_the_next() -> Result<()> {
     let syncs = node.log(Chunkserver).matches("sync(").count();
     assert!((1..20).contains(&syncs), "{syncs} syncs");
     Ok(())
+}
+
+#[test]
+fn a_burst_of_small_writes_is_one_batch_and_starts_no_thread() -> Result<()> {
+    let Some(cluster) = quiet_nodes(1, "ext4")? else {
+        return Ok(());
+    };
+    let node = cluster.node(0);
+    start_with_chunks(node, 1)?;
+    // After a restart, no earlier write is left to close a pipe or to sync its cleared intent.
+    node.stop(Chunkserver)?;
+    let _master = Master::start(node, &[])?;
+    node.sync()?;
+    let pid = node.pid(Chunkserver).context("the chunkserver has ended")?;
+    // A chain's second thread reports through a pipe.
+    let pipes = || -> Result<usize> {
+        let descriptors = fs::read_dir(format!("/proc/{pid}/fd"))?.flatten();
+        let targets = descriptors.flat_map(|entry| fs::read_link(entry.path()));
+        Ok(targets
+            .filter(|target| target.to_string_lossy().starts_with("pipe:"))
+            .count())
+    };
+
+    let idle_pipes = pipes()?;
+    let mut writer = Writer::send(&[node], 1, &[])?;
+    node.pause(Chunkserver)?;
+    writer.send_more(&[(0, &b"again"[..]); 8])?;
+    let before = node.data_flushes()?;
+    node.resume(Chunkserver)?;
+    let _open = writer.acknowledged()?;
+
+    assert_eq!(pipes()?, idle_pipes);
+    assert_eq!(node.data_flushes()? - before, 2);
+    Ok(())
+}
+
+#[test]
+fn a_sync_holds_up_only_the_reads_of_its_own_blocks() -> Result<()> {
+    let Some(cluster) = quiet_nodes(1, "ext4")? else {
+        return Ok(());
+    };
+    let node = cluster.node(0);
+    start_with_chunks(node, 1)?;
+    let _master = restart_with_fault(node, NEVER_ENDS, &node.chunk_files())?;
+
+    // While the intent waits for the disk, all blocks still have their old content.
+    let mut writer = Writer::send(&[node], 1, &[])?;
+    node.freeze_data_disk()?;
+    writer.send_more(&[(BLOCK, b"new")])?;
+    assert!(writer.keep_alive_comes_first()?);
+    assert!(read(node, 1, 1, 2 * BLOCK)? == old_data());
+
+    node.thaw_data_disk()?;
+    wait_for_syncs(node, 1)?;
+    std::thread::scope(|scope| {
+        let unsynced = scope.spawn(|| read(node, 1, 1, 2 * BLOCK));
+        assert!(read(node, 1, 1, BLOCK)? == old_data()[..BLOCK]);
+        assert!(writer.keep_alive_comes_first()?);
+        cluster.cut_power(&[0])?;
+        assert!(unsynced.join().is_ok_and(|result| result.is_err()));
+        Ok(())
+    })
 }
 
 #[test]

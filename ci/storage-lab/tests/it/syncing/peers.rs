@@ -208,21 +208,30 @@ impl Writer {
 
     pub fn send_more(&mut self, writes: &[(usize, &[u8])]) -> Result<()> {
         for &(offset, data) in writes {
-            for (block, part) in (offset / BLOCK..).zip(data.chunks(BLOCK)) {
-                self.sent += 1;
-                let checksum = crc32fast::hash(part) as usize;
-                let fields = [
-                    (self.chunk, 8),
-                    (self.sent, 4),
-                    (block, 2),
-                    (offset % BLOCK, 2),
-                    (part.len(), 4),
-                    (checksum, 4),
-                ];
+            for (offset, part) in (offset..).step_by(BLOCK).zip(data.chunks(BLOCK)) {
+                let fields = self.next_header(offset, part);
                 self.connection.send(WRITE_DATA, &fields, part)?;
             }
         }
         Ok(())
+    }
+
+    /// Sends a discard, which lies within one block.
+    pub fn discard(&mut self, offset: usize, length: usize) -> Result<()> {
+        let fields = self.next_header(offset, &vec![0; length]);
+        self.connection.send(WRITE_DATA, &fields, &[])
+    }
+
+    fn next_header(&mut self, offset: usize, data: &[u8]) -> [(usize, usize); 6] {
+        self.sent += 1;
+        [
+            (self.chunk, 8),
+            (self.sent, 4),
+            (offset / BLOCK, 2),
+            (offset % BLOCK, 2),
+            (data.len(), 4),
+            (crc32fast::hash(data) as usize, 4),
+        ]
     }
 
     pub fn acknowledged(mut self) -> Result<Self> {

@@ -4,12 +4,12 @@ use std::fs;
 use std::ops::Range;
 
 use anyhow::Result;
-use storage_lab::{Daemon::Chunkserver, Node, wait_until};
+use storage_lab::{Daemon::Chunkserver, wait_until};
 
 use super::peers::{BLOCK, Master, WHOLE, Writer, read};
 use super::{
     CHECKSUMS, DATA, NEVER_ENDS, file_of, noise, old_data, quiet_nodes, restart_with_fault,
-    start_with_chunks,
+    start_with_chunks, wait_for_syncs,
 };
 
 const CRC_ERROR: &str = "status 29";
@@ -17,6 +17,7 @@ const CRC_ERROR: &str = "status 29";
 #[derive(Clone, Copy, Debug)]
 enum Change {
     Write { offset: usize, length: usize },
+    Discard { offset: usize, length: usize },
     Truncate(usize),
 }
 
@@ -33,6 +34,15 @@ const APPEND: Change = Change::Write {
     length: 5000,
 };
 
+const DISCARD_PART: Change = Change::Discard {
+    offset: 4000,
+    length: 9000,
+};
+const DISCARD_FULL: Change = Change::Discard {
+    offset: 0,
+    length: BLOCK,
+};
+
 /// What has reached the disk.
 #[derive(Clone, Copy, Debug)]
 enum Stored {
@@ -46,6 +56,13 @@ enum Stored {
     /// Everything, but the file has then lost its second block.
     Shortened,
 }
+
+const TORN: [Stored; 4] = [
+    Stored::Data,
+    Stored::Checksums,
+    Stored::OddSectors,
+    Stored::ChecksumsAndOddSectors,
+];
 
 impl Stored {
     fn file(self, old: &[u8], new: &[u8]) -> Vec<u8> {
@@ -72,12 +89,6 @@ impl Stored {
     }
 }
 
-fn wait_for_syncs(node: &Node, count: usize) -> Result<()> {
-    wait_until(&format!("sync number {count}"), || {
-        node.log(Chunkserver).matches("sync(").count() >= count
-    })
-}
-
 #[test]
 fn torn_chunks_are_repaired_and_decayed_ones_are_not() -> Result<()> {
     let mut cases = vec![
@@ -95,14 +106,26 @@ fn torn_chunks_are_repaired_and_decayed_ones_are_not() -> Result<()> {
         (APPEND, Stored::Decay(3 * BLOCK)),
         (APPEND, Stored::Shortened),
     ];
-    for stored in [
-        Stored::Data,
-        Stored::Checksums,
-        Stored::OddSectors,
-        Stored::ChecksumsAndOddSectors,
-    ] {
+    for stored in TORN {
         cases.extend([PART, FULL, APPEND].map(|change| (change, stored)));
     }
+    check_after_power_cut(cases)
+}
+
+#[test]
+fn torn_discards_are_repaired_and_cover_up_no_decay() -> Result<()> {
+    let mut cases = vec![
+        (DISCARD_PART, Stored::Decay(6000)),
+        (DISCARD_PART, Stored::Decay(30000)),
+    ];
+    for stored in TORN {
+        cases.extend([DISCARD_PART, DISCARD_FULL].map(|change| (change, stored)));
+    }
+    check_after_power_cut(cases)
+}
+
+/// Interrupts each change in a chunk of its own. The intent log has room for 32 of them.
+fn check_after_power_cut(cases: Vec<(Change, Stored)>) -> Result<()> {
     let Some(cluster) = quiet_nodes(1, "ext3")? else {
         return Ok(());
     };
@@ -121,6 +144,11 @@ fn torn_chunks_are_repaired_and_decayed_ones_are_not() -> Result<()> {
                 chunk,
                 &[(offset, &noise(1, length))],
             )?),
+            Change::Discard { offset, length } => {
+                let mut writer = Writer::send(&[node], chunk, &[])?;
+                writer.discard(offset, length)?;
+                writers.push(writer);
+            }
             Change::Truncate(length) => master.request(chunk, 1, None, length)?,
         }
         wait_for_syncs(node, chunk)?;
