@@ -4,6 +4,8 @@
 //! `CIAS_NODE_BINARY` may name one that is built already. Otherwise a release build runs an inner
 //! cargo build, because `cargo install` builds only one package for one target. A debug build
 //! embeds nothing, and looks for the node program at run time.
+//!
+//! It also lists the man pages and the patches that the builder embeds.
 
 #[path = "src/payload/node_program/elf.rs"]
 mod elf;
@@ -24,7 +26,10 @@ const WORKSPACE_FILES: [&str; 2] = [".cargo", "Cargo.lock"];
 
 fn main() {
     println!("cargo::rerun-if-env-changed={PREBUILT_VAR}");
-    if let Err(message) = write_man_page_list().and_then(|()| embed_node_program()) {
+    let result = write_man_page_list()
+        .and_then(|()| write_patch_lists())
+        .and_then(|()| embed_node_program());
+    if let Err(message) = result {
         for line in message.lines() {
             println!("cargo::error={line}");
         }
@@ -35,20 +40,46 @@ fn main() {
 fn write_man_page_list() -> Result<(), String> {
     let directory = PathBuf::from(cargo_var("CARGO_MANIFEST_DIR")?).join("../docs/man");
     println!("cargo::rerun-if-changed=../docs/man");
-    let entries = fs::read_dir(&directory)
-        .map_err(|error| format!("listing {}: {error}", directory.display()))?;
 
-    let page = |entry: fs::DirEntry| {
-        let name = entry.file_name().to_str()?.strip_suffix(".8")?.to_owned();
+    let page = |file: &String| {
+        let name = file.strip_suffix(".8")?;
         Some(format!(
-            r#"("{name}", include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/man/{name}.8")))"#
+            r#"("{name}", include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/man/{file}")))"#
         ))
     };
-    let mut pages: Vec<String> = entries.flatten().filter_map(page).collect();
+    let mut pages: Vec<String> = file_names(&directory)?.iter().filter_map(page).collect();
     pages.sort();
+    write_list("manuals.rs", &pages)
+}
 
-    let list = PathBuf::from(cargo_var("OUT_DIR")?).join("manuals.rs");
-    fs::write(&list, format!("&[{}]", pages.join(",\n")))
+/// Writes the list of patches for each directory in `storage/patches`.
+fn write_patch_lists() -> Result<(), String> {
+    let directory = PathBuf::from(cargo_var("CARGO_MANIFEST_DIR")?).join("storage/patches");
+    println!("cargo::rerun-if-changed=storage/patches");
+
+    for source in file_names(&directory)? {
+        let patches: Vec<String> = file_names(&directory.join(&source))?
+            .iter()
+            .filter(|file| Path::new(file).extension() == Some("patch".as_ref()))
+            .map(|file| format!(r#"embedded!("patches/{source}/{file}")"#))
+            .collect();
+        write_list(&format!("patches-{source}.rs"), &patches)?;
+    }
+    Ok(())
+}
+
+/// The names in `directory`, sorted.
+fn file_names(directory: &Path) -> Result<BTreeSet<String>, String> {
+    let name = |entry: fs::DirEntry| entry.file_name().to_string_lossy().into_owned();
+    fs::read_dir(directory)
+        .and_then(|entries| entries.map(|entry| entry.map(name)).collect())
+        .map_err(|error| format!("listing {}: {error}", directory.display()))
+}
+
+/// Writes a slice of these Rust expressions to a file that the source includes.
+fn write_list(name: &str, items: &[String]) -> Result<(), String> {
+    let list = PathBuf::from(cargo_var("OUT_DIR")?).join(name);
+    fs::write(&list, format!("&[{}]", items.join(",\n")))
         .map_err(|error| format!("writing {}: {error}", list.display()))
 }
 

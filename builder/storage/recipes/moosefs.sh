@@ -3,7 +3,7 @@
 # shellcheck source=builder/storage/recipes/common.sh
 . "$(dirname "$0")/common.sh"
 
-# See patches/moosefs/05-reuse-large-blocks.patch.
+# This file comes from the patch "Reuse large blocks of memory, as glibc does".
 musl-gcc -O2 -c reuse_large_blocks.c
 LDFLAGS="$LDFLAGS -L$libraries/lib -Wl,--wrap=malloc,--wrap=free,$PWD/reuse_large_blocks.o"
 

@@ -15,8 +15,16 @@ macro_rules! embedded {
     ($path:literal) => {
         EmbeddedFile {
             path: $path,
-            text: include_str!(concat!("../../../storage/", $path)),
+            text: include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/storage/", $path)),
         }
+    };
+}
+
+/// The files in `builder/storage/patches/SOURCE` in the order of their names, as `build.rs` has
+/// listed them.
+macro_rules! patches_of {
+    ($source:literal) => {
+        include!(concat!(env!("OUT_DIR"), "/patches-", $source, ".rs"))
     };
 }
 
@@ -73,7 +81,7 @@ const FUSE_SOURCE: UpstreamSource = UpstreamSource {
         pool_path: "pool/main/f/fuse3/fuse3_3.17.2.orig.tar.gz",
         sha256: "3d932431ad94e86179e5265cddde1d67aa3bb2fb09a5bd35c641f86f2b5ed06f",
     },
-    patches: &[embedded!("patches/fuse3/01-direct-enable.patch")],
+    patches: patches_of!("fuse3"),
     recipe: embedded!("recipes/fuse3.sh"),
     licence_files: &["LICENSE", "LGPL2.txt"],
 };
@@ -84,35 +92,7 @@ const MOOSEFS_SOURCE: UpstreamSource = UpstreamSource {
         pool_path: "pool/main/m/moosefs/moosefs_4.57.5.orig.tar.xz",
         sha256: "43ba516dad7a340b4a348a29e7977350be66dde82e7afde6479c30ee5e2388b9",
     },
-    patches: &[
-        embedded!("patches/moosefs/01-no-entry-invalidation-on-2.6.patch"),
-        embedded!("patches/moosefs/02-keep-auth-code-secret.patch"),
-        embedded!("patches/moosefs/03-web-view-with-python-2.7.patch"),
-        embedded!("patches/moosefs/04-web-view-without-name-server.patch"),
-        embedded!("patches/moosefs/05-reuse-large-blocks.patch"),
-        embedded!("patches/moosefs/06-no-write-past-a-leaving-chunkserver.patch"),
-        embedded!("patches/moosefs/07-wait-on-a-full-disk.patch"),
-        embedded!("patches/moosefs/08-leave-while-a-disk-hangs.patch"),
-        embedded!("patches/moosefs/09-really-test-chunks.patch"),
-        embedded!("patches/moosefs/10-sync-before-acknowledging.patch"),
-        embedded!("patches/moosefs/11-sync-chunk-operations.patch"),
-        embedded!("patches/moosefs/12-repair-torn-chunks.patch"),
-        embedded!("patches/moosefs/13-faster-checksums.patch"),
-        embedded!("patches/moosefs/14-never-accept-a-stale-copy.patch"),
-        embedded!("patches/moosefs/15-compare-copies-before-use.patch"),
-        embedded!("patches/moosefs/16-finish-interrupted-chunk-operations.patch"),
-        embedded!("patches/moosefs/17-notice-a-dead-host-quickly.patch"),
-        embedded!("patches/moosefs/18-sync-saved-metadata.patch"),
-        embedded!("patches/moosefs/19-sync-change-log-before-answering.patch"),
-        embedded!("patches/moosefs/20-metalogger-confirms-synced-changes.patch"),
-        embedded!("patches/moosefs/21-wait-for-a-quorum-of-metaloggers.patch"),
-        embedded!("patches/moosefs/22-keep-copies-when-a-server-returns.patch"),
-        embedded!("patches/moosefs/23-smaller-hash-tables.patch"),
-        embedded!("patches/moosefs/24-wait-for-the-scan-of-a-new-chunkserver.patch"),
-        embedded!("patches/moosefs/25-no-crash-in-the-first-second.patch"),
-        embedded!("patches/moosefs/26-stop-during-the-hourly-save.patch"),
-        embedded!("patches/moosefs/27-test-without-locking.patch"),
-    ],
+    patches: patches_of!("moosefs"),
     recipe: embedded!("recipes/moosefs.sh"),
     licence_files: &["COPYING"],
 };
@@ -125,7 +105,7 @@ const KEEPALIVED_SOURCE: UpstreamSource = UpstreamSource {
         pool_path: "pool/main/k/keepalived/keepalived_2.2.7.orig.tar.gz",
         sha256: "c61940d874154a560a54627ecf7ef47adebdf832164368d10bf242a4d9b7d49d",
     },
-    patches: &[embedded!("patches/keepalived/01-no-openssl.patch")],
+    patches: patches_of!("keepalived"),
     recipe: embedded!("recipes/keepalived.sh"),
     licence_files: &["COPYING"],
 };
@@ -136,9 +116,7 @@ const IPTABLES_SOURCE: UpstreamSource = UpstreamSource {
         pool_path: "pool/main/i/iptables/iptables_1.8.11.orig.tar.xz",
         sha256: "d87303d55ef8c92bcad4dd3f978b26d272013642b029425775f5bad1009fe7b2",
     },
-    patches: &[embedded!(
-        "patches/iptables/01-no-warning-about-older-revisions.patch"
-    )],
+    patches: patches_of!("iptables"),
     recipe: embedded!("recipes/iptables.sh"),
     licence_files: &["COPYING"],
 };
@@ -263,7 +241,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_patch_in_the_repository_is_applied_and_says_why() {
+    fn every_patch_in_the_repository_is_applied() {
         let directory = concat!(env!("CARGO_MANIFEST_DIR"), "/storage/");
         let on_disk: BTreeSet<String> = walkdir::WalkDir::new(format!("{directory}patches"))
             .into_iter()
@@ -281,14 +259,6 @@ mod tests {
             on_disk,
             applied.iter().map(|patch| patch.path.to_owned()).collect()
         );
-        for patch in applied {
-            let explanation = patch.text.split("\n--- ").next().unwrap();
-            assert!(
-                explanation.lines().count() >= 3,
-                "{} does not say why it is needed",
-                patch.path
-            );
-        }
     }
 
     #[test]

@@ -9,9 +9,13 @@ use storage_lab::{Cluster, MASTER_ADDRESS, Node};
 pub const CLIENT_PORT: u16 = 9421;
 
 pub const KEEP_ALIVE: u32 = 0;
+const GET_VERSION: u32 = 10;
 const GET_SETTING: u32 = 80;
-const REGISTER_CLIENT: u32 = 400;
+pub const REGISTER_CLIENT: u32 = 400;
 pub const STATFS: u32 = 402;
+
+/// The beginning of every `REGISTER_CLIENT`.
+pub const CLIENT_BLOB: &[u8] = b"DjI1GAQDULI5d2YjA26ypc3ovkhjvhciTQVx3CS4nYgtBoUcsljiVpsErJENHaw0";
 
 pub struct Connection(TcpStream);
 
@@ -24,11 +28,16 @@ impl Connection {
 
     /// Opens a session, which is a change with this `name` in it, and then asks a question.
     pub fn change_and_ask(cluster: &Cluster, name: &str) -> Result<Self> {
-        const NEW_SESSION: &[u8] =
-            b"DjI1GAQDULI5d2YjA26ypc3ovkhjvhciTQVx3CS4nYgtBoUcsljiVpsErJENHaw0\x02\0\x04\x39\x0a";
+        const NEW_SESSION: &[u8] = b"\x02\0\x04\x39\x0a";
         let mut client = Self::open(cluster.node(0), CLIENT_PORT)?;
         let length = u32::try_from(name.len() + 1)?.to_be_bytes();
-        let body = [NEW_SESSION, &length, name.as_bytes(), b"\0\0\0\0\x02/\0"];
+        let body = [
+            CLIENT_BLOB,
+            NEW_SESSION,
+            &length,
+            name.as_bytes(),
+            b"\0\0\0\0\x02/\0",
+        ];
         client.send(REGISTER_CLIENT, &body.concat())?;
         client.answer_to(REGISTER_CLIENT)?;
         client.send(STATFS, &[0, 0, 0, 1])?;
@@ -72,6 +81,11 @@ impl Connection {
         Ok(String::from_utf8(
             self.answer_to(GET_SETTING)?.split_off(head.len()),
         )?)
+    }
+
+    /// Whether the server still answers on this connection.
+    pub fn is_served(&mut self) -> bool {
+        self.send(GET_VERSION, &[]).is_ok() && self.answer_to(GET_VERSION).is_ok()
     }
 
     /// The server sends a keep-alive only after a second with nothing else to send.

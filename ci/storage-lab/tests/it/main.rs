@@ -2,14 +2,18 @@
 
 mod background;
 mod clock;
+mod bad_packets;
 mod connection;
 mod copies;
 mod images;
 mod lab;
+mod locks;
 mod master;
 mod memory;
+mod missing_copies;
 mod old_kernel;
 mod patches;
+mod privileges;
 mod quorum;
 mod repair;
 mod space;

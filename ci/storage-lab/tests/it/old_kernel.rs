@@ -1,9 +1,152 @@
-//! What the mount asks of kernel 2.6.32. This machine's kernel stands in for it.
+//! What MooseFS asks of kernel 2.6.32. This machine's kernel stands in for it.
 
-use std::fs;
+use std::fs::{self, File};
+use std::os::unix::fs::FileExt;
 
 use anyhow::Result;
-use storage_lab::Daemon::{Master, Mount};
+use storage_lab::Daemon::{Chunkserver, Master, Metalogger, Mount};
+use storage_lab::{Plan, wait_until};
+
+use crate::connection::{CLIENT_PORT, Connection};
+
+/// Parts of the paths that the servers sync. The last three are directories.
+const SYNCED_PATHS: [&str; 10] = [
+    "/changelog.0.mfs",
+    "/changelog_ml.0.mfs",
+    "/metadata.mfs.back.tmp",
+    "/metadata_ml.tmp",
+    "/chunkserverid.mfs",
+    "/chunk_",
+    "/.intents",
+    "/mfsmaster>",
+    "/mfsmetalogger>",
+    "/data/00>",
+];
+
+/// A system call, with its first argument as `DESCRIPTOR<PATH>`.
+#[derive(Debug)]
+struct FileCall {
+    name: String,
+    file: String,
+}
+
+impl FileCall {
+    /// Reads a line of strace, unless it is a signal or an `ioctl`.
+    fn parse(line: &str) -> Option<Self> {
+        let (name, arguments) = line.split_once('(')?;
+        let file = arguments.split_inclusive('>').next()?;
+        ["fsync", "fdatasync", "fchown"]
+            .contains(&name)
+            .then(|| Self {
+                name: name.to_owned(),
+                file: file.to_owned(),
+            })
+    }
+}
+
+/// Runs the servers under strace with these `options` while a file is written, and returns the
+/// calls of each thread.
+fn trace_syncs(plan: Plan, options: &[&str]) -> Result<Vec<Vec<FileCall>>> {
+    const SERVERS: [storage_lab::Daemon; 3] = [Master, Metalogger, Chunkserver];
+
+    let cluster = plan
+        .file_system("ext3")
+        .setting(
+            Master,
+            "WRITES_DELAY_INIT = 0\nCHANGELOG_QUORUM_FILE = quorum",
+        )
+        // A probe of the disk could be cut short by the server's end.
+        .setting(Chunkserver, "HDD_HANG_TIMEOUT = 0")
+        .create()?;
+    let node = cluster.node(0);
+    // A metalogger cannot start from the empty metadata.
+    node.start(Master)?;
+    node.start(Mount)?;
+    node.stop(Master)?;
+
+    let traces = tempfile::tempdir()?;
+    let output = format!("--output={}/thread", traces.path().display());
+    let strace = [
+        "strace",
+        "-Dffqqy",
+        "--trace=fsync,fdatasync,fchown,ioctl",
+        &output,
+    ];
+    for server in SERVERS {
+        node.start_under(server, &[&strace, options].concat())?;
+    }
+    cluster.wait_for_chunkservers(1)?;
+    let quorum = format!("7 1 0.0.0.0\n{} 1\n", node.address());
+    fs::write(node.state(Master).join("quorum"), quorum)?;
+    wait_until("the quorum", || {
+        Connection::open(node, CLIENT_PORT)
+            .and_then(|mut query| query.setting("CHANGELOG_QUORUM_STATUS"))
+            .is_ok_and(|status| status.starts_with("7 "))
+    })?;
+
+    // The second write fills a hole, and leaves the chunk's length as it is.
+    let file = File::create(node.mount().join("image"))?;
+    for offset in [1 << 20, 0] {
+        file.write_all_at(b"data", offset)?;
+        file.sync_all()?;
+    }
+    drop(file);
+    for server in SERVERS.into_iter().rev() {
+        node.stop(server)?;
+    }
+
+    let mut threads: Vec<Vec<FileCall>> = Vec::new();
+    for entry in traces.path().read_dir()? {
+        let trace = fs::read_to_string(entry?.path())?;
+        threads.push(trace.lines().filter_map(FileCall::parse).collect());
+    }
+    for path in SYNCED_PATHS {
+        let is_synced = threads
+            .iter()
+            .flatten()
+            .any(|call| call.file.contains(path));
+        assert!(is_synced, "{path} was not synced");
+    }
+    Ok(threads)
+}
+
+#[test]
+fn every_sync_waits_for_the_journal_of_the_old_ext3_driver() -> Result<()> {
+    let Some(plan) = crate::plan(1) else {
+        return Ok(());
+    };
+    // The servers recognise that driver by an ioctl that it lacks.
+    for mut calls in trace_syncs(plan, &["--inject=ioctl:error=ENOTTY"])? {
+        // The directory above the node's disks is in memory.
+        calls.retain(|call| !call.file.ends_with("/node0>"));
+        // The log of intents is overwritten in place.
+        calls.retain(|call| !(call.name == "fdatasync" && call.file.ends_with("/.intents>")));
+        for sync in calls.chunks(3) {
+            let names: Vec<&str> = sync.iter().map(|call| call.name.as_str()).collect();
+            assert!(
+                matches!(names[..], ["fsync" | "fdatasync", "fchown", "fsync"])
+                    && sync.iter().all(|call| call.file == sync[0].file),
+                "{sync:?}"
+            );
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn on_another_driver_one_fsync_stores_a_change_log() -> Result<()> {
+    let Some(plan) = crate::plan(1) else {
+        return Ok(());
+    };
+    for call in trace_syncs(plan, &[])?.iter().flatten() {
+        assert_ne!(call.name, "fchown", "{call:?}");
+        // On old kernels, fdatasync can leave out the new length.
+        if call.file.contains("/changelog") {
+            assert_eq!(call.name, "fsync", "{call:?}");
+        }
+    }
+    Ok(())
+}
 
 #[test]
 fn the_option_direct_enable_reaches_the_kernel() -> Result<()> {

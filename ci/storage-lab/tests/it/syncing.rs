@@ -1,6 +1,7 @@
 //! What a chunkserver has acknowledged is on its disk.
 
 mod peers;
+mod requests;
 mod torn;
 mod zeros;
 

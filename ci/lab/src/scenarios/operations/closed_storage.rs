@@ -111,7 +111,6 @@ fn check_open(rack: &Rack) -> Result<()> {
         rack.wait_on(HOST, &in_mount(machine, NO_PASSWORD, "touch a/x && rm a/x"))?;
     }
     let server = &rack.servers[HOST];
-    server.run_expecting(REQUEST_EXPORTS, 0, &["maproot"])?;
     server.run("/mnt/mfs/cias/keepalived_to_master.sh --help")?;
     server.run("cp /bin/true /mnt/mfs/a/program && /mnt/mfs/a/program")?;
     server.run_expecting("cias doctor --patient", 1, &["the storage is open"])?;

@@ -29,6 +29,7 @@ const READ: usize = 200;
 const READ_DATA: usize = 202;
 const WRITE: usize = 210;
 const WRITE_DATA: usize = 212;
+const GET_CHECKSUMS: usize = 302;
 
 /// Big-endian numbers, each with its width in bytes.
 fn pack(fields: &[(usize, usize)]) -> Vec<u8> {
@@ -92,12 +93,16 @@ pub struct Master(Connection);
 impl Master {
     /// Starts the node's chunkserver under `wrapper`, and waits until it has scanned its disks.
     pub fn start(node: &Node, wrapper: &[&str]) -> Result<Self> {
-        const END_OF_REGISTRATION: u8 = 62;
-
         node.restore_link()?;
         let address = node.address();
         node.set(Chunkserver, &format!("MASTER_HOST = {address}"))?;
         node.start_under(Chunkserver, wrapper)?;
+        Self::accept(&Self::listen(node)?)
+    }
+
+    /// Opens the port for the node's running chunkserver.
+    pub fn listen(node: &Node) -> Result<TcpListener> {
+        let address = node.address();
         let pid = node.pid(Chunkserver).context("the chunkserver has ended")?;
         let inside = std::thread::spawn(move || {
             setns(
@@ -108,6 +113,13 @@ impl Master {
         });
         let listener = inside.join().expect("the thread does not panic")?;
         listener.set_nonblocking(true)?;
+        Ok(listener)
+    }
+
+    /// Waits until the chunkserver has registered, and takes new chunks.
+    pub fn accept(listener: &TcpListener) -> Result<Self> {
+        const END_OF_REGISTRATION: u8 = 62;
+
         let mut accepted = None;
         wait_until("the chunkserver's connection", || {
             accepted = listener.accept().ok();
@@ -171,6 +183,22 @@ impl Master {
 
     pub fn delete(&mut self, chunk: usize) -> Result<()> {
         self.change(chunk, 0, None, 0)
+    }
+
+    /// Asks for the checksums of these chunks without waiting in between, and then for all answers.
+    pub fn get_checksums(&mut self, chunks: &[usize]) -> Result<()> {
+        for &chunk in chunks {
+            self.0.send(GET_CHECKSUMS, &[(chunk, 8), (1, 4)], &[])?;
+        }
+        for _ in chunks {
+            self.0.receive(&[GET_CHECKSUMS + 1])?;
+        }
+        Ok(())
+    }
+
+    /// The chunkserver reports its load once a second.
+    pub fn wait_for_load_report(&mut self) -> Result<()> {
+        self.0.receive(&[CURRENT_LOAD]).map(drop)
     }
 
     pub fn replicate(&mut self, chunk: usize, source: &Node) -> Result<()> {
