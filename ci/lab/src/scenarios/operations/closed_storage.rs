@@ -170,6 +170,8 @@ fn check_password_needed(rack: &Rack) -> Result<()> {
     server.run_expecting(&mount, 1, &["assword is needed"])?;
     let answer = server.run(REQUEST_EXPORTS)?;
     ensure!(answer == "refused", "the Master reveals its exports");
+    // A stock MooseFS refuses only a file of more than 65,535 bytes.
+    server.run("[ $(wc -c </etc/mfs/mfsexports.cfg) -gt 65535 ]")?;
     Ok(())
 }
 
