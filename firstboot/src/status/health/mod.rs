@@ -39,7 +39,30 @@ pub(super) fn status_lines(results: &[ProbeResult]) -> Vec<String> {
     }
     for (_, problem) in problems_in(results) {
         let state = problem.state.as_str();
-        lines.push(format!("health: {} ({state})", problem.message));
+        let line = format!("health: {} ({state})", problem.message);
+        // Until their first run, all probes say the same.
+        if !lines.contains(&line) {
+            lines.push(line);
+        }
     }
     lines
+}
+
+#[cfg(test)]
+mod tests {
+    use cias_status_page::promises::Problem;
+
+    use super::*;
+
+    #[test]
+    fn probes_that_say_the_same_share_a_line() {
+        let results = ["first", "second"].map(|probe| ProbeResult {
+            promise: Promise::Writes,
+            probe: probe.to_owned(),
+            problems: vec![Problem::new(PromiseState::Pending, probe, "wait")],
+        });
+        let mut lines = status_lines(&results);
+        lines.retain(|line| line.contains("wait"));
+        assert_eq!(lines, ["health: wait (pending)"]);
+    }
 }
