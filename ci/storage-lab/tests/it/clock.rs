@@ -113,3 +113,30 @@ fn writers_go_on_when_the_clock_steps() -> Result<()> {
     assert_eq!(shell(master, "cat file")?, "end");
     Ok(())
 }
+
+#[test]
+fn a_step_of_the_clock_does_not_empty_the_trash() -> Result<()> {
+    const DAYS: i32 = 3 * 86400;
+    // In second N after its start, the server looks for inode N in the trash. The root is inode 1.
+    const LAST_INODE: i64 = 6;
+
+    let Some(cluster) = start(1)? else {
+        return Ok(());
+    };
+    let master = cluster.node(0);
+    for inode in 2..=LAST_INODE {
+        shell(master, &write(&inode.to_string(), "data"))?;
+    }
+    shell(master, "rm *")?;
+    master.kill(Master)?;
+    master.start(Master)?;
+
+    shift_clock(master, DAYS)?;
+    let stepped = time_of(master)?;
+    wait_until("the turn of the last file", || {
+        time_of(master).unwrap() > stepped + LAST_INODE + 2
+    })?;
+    let log = fs::read_to_string(master.state(Master).join("changelog.0.mfs"))?;
+    assert!(!log.contains("|EMPTYTRASH("));
+    Ok(())
+}
