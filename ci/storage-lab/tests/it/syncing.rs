@@ -166,6 +166,37 @@ fn a_burst_of_small_writes_is_one_batch_and_starts_no_thread() -> Result<()> {
 }
 
 #[test]
+fn a_slow_disk_takes_in_a_stream_during_the_sync_of_a_small_write() -> Result<()> {
+    let Some(cluster) = quiet_nodes(1, "ext4")? else {
+        return Ok(());
+    };
+    let node = cluster.node(0);
+    let _master = start_with_chunks(node, 1)?;
+    let write_to_frozen_disk = |keep_alives| -> Result<Writer> {
+        let mut writer = Writer::send(&[node], 1, &[])?;
+        node.freeze_data_disk()?;
+        writer.send_more(&[(0, b"small")])?;
+        for _ in 0..keep_alives {
+            assert!(writer.keep_alive_comes_first()?);
+        }
+        Ok(writer)
+    };
+
+    // Keep-alives come once a second, so this write shows that the disk is slow.
+    let first = write_to_frozen_disk(5)?;
+    node.thaw_data_disk()?;
+    let _open = first.acknowledged()?;
+
+    // The sockets hold less than these 16 MiB. A server before this one would give up on them.
+    let mut second = write_to_frozen_disk(1)?;
+    let sent = second.send_more(&[(0, &old_data()[..BLOCK]); 256]);
+    node.thaw_data_disk()?;
+    sent?;
+    second.acknowledged()?;
+    Ok(())
+}
+
+#[test]
 fn a_sync_holds_up_only_the_reads_of_its_own_blocks() -> Result<()> {
     let Some(cluster) = quiet_nodes(1, "ext4")? else {
         return Ok(());

@@ -49,6 +49,7 @@ impl Connection {
     fn to(node: &Node) -> Result<Self> {
         let stream = node.connect(node.address(), DATA_PORT)?;
         stream.set_nodelay(true)?;
+        stream.set_write_timeout(Some(PATIENCE))?;
         Ok(Self(stream))
     }
 
