@@ -209,7 +209,7 @@ Examples:
     /// its old version back, and the rest are left alone. With the package cias-moosefs, it restarts
     /// one storage daemon after another, and continues where an earlier run has stopped. Needs
     /// root.
-    #[command(after_long_help = after_help(&["cias upgrade cias-firstboot_0.4.0_amd64.deb", "cias upgrade cias-moosefs_4.57.5-1+cias2_amd64.deb", "cias upgrade --back"]))]
+    #[command(after_long_help = after_help(&["cias upgrade cias-firstboot_0.4.0_amd64.deb", "cias upgrade cias-moosefs_4.57.5-1+cias3_amd64.deb", "cias upgrade --back"]))]
     Upgrade {
         /// The package
         #[arg(value_name = "DEB", required_unless_present = "back")]
