@@ -6,7 +6,7 @@ use cias_host::system::{Sysroot, System};
 use super::finding::{Finding, FindingKind};
 use super::node_report::CheckContext;
 use crate::services::moosefs::daemon::MfsDaemon;
-use crate::services::moosefs::detect::{self, MooseFsOrigin};
+use crate::services::moosefs::detect::{self, MooseFsOrigin, SECOND_SHIPPED_VERSION};
 use crate::services::moosefs::dialect::Dialect;
 
 /// The finding has the kind `Mount`, because doctors of earlier releases must be able to read it.
@@ -33,6 +33,11 @@ fn describe_problem(root: &Sysroot) -> Result<Option<String>> {
             "its MooseFS {version} loses flushed writes in a power cut"
         )));
     }
+    if version == SECOND_SHIPPED_VERSION {
+        return Ok(Some(format!(
+            "its MooseFS {version} freezes busy guests when a node stops, and on Proxmox VE 3.2 loses flushed writes in a power cut"
+        )));
+    }
 
     let old_daemons = MfsDaemon::outdated_names(root);
     Ok((!old_daemons.is_empty()).then(|| {
@@ -55,10 +60,11 @@ mod tests {
 
     #[test]
     fn only_a_moosefs_that_the_builder_has_added_is_to_be_upgraded() {
-        let current = dpkg_status(&V4, "4.57.5-1+cias2");
+        let current = dpkg_status(&V4, "4.57.5-1+cias3");
         let debian = dpkg_status(&DEBIAN_V4, "4.57.5-1");
         for (status, wanted) in [
             (dpkg_status(&V4, "4.57.5-1+cias1"), "loses flushed"),
+            (dpkg_status(&V4, "4.57.5-1+cias2"), "freezes busy guests"),
             (debian.clone(), "loses flushed"),
             (dpkg_status(&DEBIAN_V4, "4.57.5-1+deb13u1"), "loses flushed"),
             (

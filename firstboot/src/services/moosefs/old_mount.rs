@@ -8,6 +8,7 @@ use cias_host::system::Sysroot;
 use cias_host::{files, mounts, proc_link};
 use cias_platform::guests::local::VM_PID_DIR;
 
+use super::detect::{MooseFsOrigin, SECOND_SHIPPED_VERSION};
 use super::dialect::Dialect;
 use super::mount_point::{MFS_MOUNT_POINT, MountState, mount_state};
 use super::{detect, open_mounts};
@@ -21,6 +22,9 @@ pub const RETRY_FOREVER: &str = "mfsioretries=1000000000";
 /// not list that option, and the mount itself cannot be asked while it waits. It holds the
 /// [`program_label`], except that release 0.2.0 left it empty.
 const HARD_MOUNT_MARKER: &str = "/run/cias/mount-is-hard";
+
+/// Holds the version of the package whose program serves the mount. Release 0.3.0 did not write it.
+const MOUNT_VERSION_FILE: &str = "/run/cias/mount-version";
 
 /// This file exists once the kernel has refused to unmount an old mount that seemed unused.
 const BUSY_MOUNT_MARKER: &str = "/run/cias/soft-mount-is-busy";
@@ -48,7 +52,15 @@ fn flaw(root: &Sysroot) -> Option<&'static str> {
         // Release 0.2.0 gave `mfserroronnospace` to every dialect that takes options.
         return (!dialect.mount_options().is_empty()).then_some("full storage gives I/O errors to");
     }
-    (label != program_label(dialect)).then_some("the previous mfsmount still serves")
+    let is_outdated = label != program_label(dialect)
+        || (dialect.is_durable() && is_other_version_installed(root));
+    is_outdated.then_some("the previous mfsmount still serves")
+}
+
+fn is_other_version_installed(root: &Sysroot) -> bool {
+    let recorded = root.read_trimmed(MOUNT_VERSION_FILE);
+    let mounted = recorded.as_deref().unwrap_or(SECOND_SHIPPED_VERSION);
+    matches!(detect::origin(root), Ok(MooseFsOrigin::Builder(installed)) if installed != mounted)
 }
 
 fn write_marker(root: &Sysroot, file: &str, text: &str) -> Result<()> {
@@ -59,6 +71,9 @@ fn write_marker(root: &Sysroot, file: &str, text: &str) -> Result<()> {
 /// Records that the next mount is of this release. Call this while nothing is mounted.
 pub(super) fn mark_current(root: &Sysroot, dialect: &dyn Dialect) -> Result<()> {
     files::remove(&root.path(BUSY_MOUNT_MARKER))?;
+    if let Ok(MooseFsOrigin::Builder(version)) = detect::origin(root) {
+        write_marker(root, MOUNT_VERSION_FILE, &version)?;
+    }
     write_marker(root, HARD_MOUNT_MARKER, program_label(dialect))
 }
 
@@ -217,6 +232,26 @@ mod tests {
 
         mark_current(&root, &V4).unwrap();
         assert_eq!((can_be_replaced(&root), warning(&root)), (false, None));
+    }
+
+    #[test]
+    fn a_patched_mount_is_old_once_a_newer_package_is_installed() {
+        let tree = Tree::from_text(&format!("{HARD_MOUNT_MARKER} = patched\n"));
+        let root = tree.root();
+        put(&root.path("/proc/mounts"), MOUNTED);
+        let install = |version| {
+            let status = detect::tests::dpkg_status(&V4, version);
+            put(&root.path("/var/lib/dpkg/status"), status);
+        };
+
+        install(SECOND_SHIPPED_VERSION);
+        assert!(!can_be_replaced(&root));
+        for version in ["4.57.5-1+cias3", "4.57.5-1+cias4"] {
+            install(version);
+            assert!(can_be_replaced(&root), "{version}");
+            mark_current(&root, &V4).unwrap();
+            assert!(!can_be_replaced(&root), "{version}");
+        }
     }
 
     #[test]

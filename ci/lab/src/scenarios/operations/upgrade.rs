@@ -251,10 +251,8 @@ fn upgrade_voting_cluster(rack: &Rack, version: &str) -> Result<()> {
             1,
             "grep '^note: your own MooseFS 3.0' <<<$(cias doctor --patient)",
         )?;
-    } else if version == "0.2.0" {
-        upgrade_moosefs(rack)?;
     } else {
-        rack.run_and_show(1, UPGRADE_MOOSEFS, &["runs MooseFS"])?;
+        upgrade_moosefs(rack, version)?;
     }
 
     keeping_metadata_server(rack, || {
@@ -272,7 +270,7 @@ fn upgrade_voting_cluster(rack: &Rack, version: &str) -> Result<()> {
 }
 
 /// The doctor asks for the upgrade until it is complete, and a command that was killed is continued.
-fn upgrade_moosefs(rack: &Rack) -> Result<()> {
+fn upgrade_moosefs(rack: &Rack, version: &str) -> Result<()> {
     let wait_for_findings = |text: &str, count: usize| {
         rack.wait_on(1, &format!("said=$(cias doctor --patient); echo \"$said\"; [ $(grep -c '{text}' <<<\"$said\") -ge {count} ]"))
     };
@@ -286,13 +284,15 @@ fn upgrade_moosefs(rack: &Rack) -> Result<()> {
     rack.wait_on(1, &format!("cat /root/upgrade.log; grep 'restarts an old chunkserver' /root/upgrade.log && kill -KILL {command}"))?;
     wait_for_findings("still runs the previous mfschunkserver", 1)?;
 
-    let results = [
-        "pve-rack-a-0-1 runs MooseFS",
-        "full storage gives I/O errors to VM 101",
-    ];
+    let flaw_of_mount = if version == "0.2.0" {
+        "full storage gives I/O errors to VM 101"
+    } else {
+        "the previous mfsmount still serves VM 101"
+    };
+    let results = ["pve-rack-a-0-1 runs MooseFS", flaw_of_mount];
     rack.run_and_show(1, UPGRADE_MOOSEFS, &results)?;
     for server in &rack.servers {
-        if rack.platform == Platform::Pve9 {
+        if rack.platform == Platform::Pve9 && version == "0.2.0" {
             server.run(
                 "dpkg --purge moosefs-{master,metalogger,chunkserver,client,cgiserv,cgi,common}",
             )?;
