@@ -7,11 +7,12 @@
     reason = "the one place for files, and for locks"
 )]
 
+mod fsync;
 mod pmxcfs_cache;
 mod pmxcfs_errors;
 
 use std::fs::{File, Metadata, OpenOptions};
-use std::io::Write;
+use std::io::{BufReader, Read, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
@@ -22,6 +23,7 @@ use nix::sys::stat::{major, minor};
 use nix::unistd::Pid;
 use rustix::process::{FlockType, fcntl_getlk};
 
+pub use self::fsync::sync_file;
 pub(crate) use self::pmxcfs_cache::is_only_cached;
 pub use self::pmxcfs_errors::{NO_QUORUM_MESSAGE, classify_write_error};
 use super::outcome::ErrorClass;
@@ -55,15 +57,44 @@ pub fn write_with(
     replace_with(path, mode, None, fill)
 }
 
-/// Overwrites part of a file in place, which needs no journal transaction. The bytes are on disk
-/// when this returns, but a power cut may tear them.
+/// As [`write()`], with the content of `source`.
+pub fn write_from(path: &Path, source: impl Read, mode: u32) -> Result<()> {
+    const BUFFER_BYTES: usize = 256 << 10;
+
+    write_with(path, mode, |file| {
+        std::io::copy(&mut BufReader::with_capacity(BUFFER_BYTES, source), file)
+            .context("copying its content")?;
+        Ok(())
+    })
+}
+
+/// Cuts a file off at `length`, which is on disk when this returns.
+pub fn truncate(path: &Path, length: u64) -> Result<()> {
+    let shown = path.display();
+    failpoint::hit(&format!("truncate {shown} before"));
+    OpenOptions::new()
+        .write(true)
+        .open(path)
+        .and_then(|file| file.set_len(length).and_then(|()| sync_file(&file)))
+        .with_context(|| format!("truncating {shown}"))?;
+    failpoint::hit(&format!("truncate {shown} after"));
+    Ok(())
+}
+
+/// Overwrites part of a file in place, which needs no journal transaction unless the file grows.
+/// The bytes are on disk when this returns, but a power cut may tear them.
 pub fn overwrite(path: &Path, offset: u64, bytes: &[u8]) -> Result<()> {
     use std::os::unix::fs::FileExt;
     let shown = path.display();
     failpoint::hit(&format!("overwrite {shown} before"));
     let write = |file: File| {
-        file.write_all_at(bytes, offset)
-            .and_then(|()| file.sync_data())
+        let grows = offset + bytes.len() as u64 > file.metadata()?.len();
+        file.write_all_at(bytes, offset)?;
+        if grows {
+            sync_file(&file)
+        } else {
+            file.sync_data()
+        }
     };
     OpenOptions::new()
         .write(true)
@@ -380,7 +411,7 @@ fn sync_removal(path: &Path) {
 /// Makes a file durable that another program has written, with its name.
 pub fn sync(path: &Path) -> Result<()> {
     File::open(path)
-        .and_then(|file| file.sync_all())
+        .and_then(|file| sync_file(&file))
         .with_context(|| format!("syncing {}", path.display()))?;
     sync_parent_dir(path)
 }
@@ -391,7 +422,7 @@ pub fn sync_parent_dir(path: &Path) -> Result<()> {
         Some(parent) if !parent.as_os_str().is_empty() => parent,
         _ => Path::new("."),
     };
-    match File::open(directory).and_then(|opened| opened.sync_all()) {
+    match File::open(directory).and_then(|opened| sync_file(&opened)) {
         // Some file systems, such as VirtualBox's shared folders, cannot sync a directory.
         Err(error) if error.raw_os_error() == Some(Errno::EINVAL as i32) => Ok(()),
         synced => synced.with_context(|| format!("syncing the directory {}", directory.display())),
@@ -414,7 +445,7 @@ fn write_temporary(
     let mut new = create_private(temporary, &mut OpenOptions::new())?;
     modes::set_mode(&new, mode)?;
     fill(&mut new)?;
-    new.sync_all().context("syncing it")
+    sync_file(&new).context("syncing it")
 }
 
 /// Creates a file that only its owner can read.

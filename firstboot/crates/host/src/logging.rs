@@ -23,7 +23,7 @@ use anyhow::{Context, Result};
 use log::{Level, LevelFilter, Metadata, Record};
 
 use crate::colour::Palette;
-use crate::{clock, text, wait};
+use crate::{clock, files, text, wait};
 
 /// The log file of `cias run` and most other commands.
 pub const FIRSTBOOT_LOG: &str = "/var/log/cias/firstboot.log";
@@ -137,7 +137,7 @@ pub fn record_warning(message: &str) {
 /// not hold up that reset, so the result is ignored.
 pub fn sync() {
     if let Some(file) = Destination::current().file() {
-        wait::within(SYNC_TIMEOUT, move || file.sync_data());
+        wait::within(SYNC_TIMEOUT, move || files::sync_file(&file));
     }
 }
 

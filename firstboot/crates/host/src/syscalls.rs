@@ -1,7 +1,7 @@
 //! The system calls that no library wraps safely. This is the one module with `unsafe`.
 #![expect(
     unsafe_code,
-    reason = "no library wraps the watchdog's ioctls, tgkill or the options of packet sockets"
+    reason = "no library wraps the ioctls of the watchdog and of ext4, tgkill or the options of packet sockets"
 )]
 
 use std::ffi::c_int;
@@ -18,6 +18,14 @@ mod ioctl {
     nix::ioctl_read!(get_support, b'W', 0, [u8; 40]);
     nix::ioctl_readwrite!(set_timeout, b'W', 6, std::ffi::c_int);
     nix::ioctl_read!(get_pretimeout, b'W', 9, std::ffi::c_int);
+    nix::ioctl_none!(allocate_delayed_blocks, b'f', 12);
+}
+
+/// `EXT4_IOC_ALLOC_DA_BLKS`, which changes nothing in a `file` that has just been synced.
+pub(super) fn allocate_delayed_blocks(file: &File) -> nix::Result<()> {
+    // SAFETY: the file is open, and the request has no argument.
+    unsafe { ioctl::allocate_delayed_blocks(file.as_raw_fd()) }?;
+    Ok(())
 }
 
 /// Asks a watchdog `device` for this timeout, and returns the one that it accepted.

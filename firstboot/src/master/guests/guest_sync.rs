@@ -1,9 +1,7 @@
 //! Syncs the disks of a guest that has just arrived. Proxmox VE deletes a migration's source while the
 //! end of the copy is still in the target's memory.
 
-use std::fs::File;
-
-use anyhow::{Context, Result};
+use anyhow::Result;
 use cias_host::files;
 use cias_host::system::Sysroot;
 use cias_platform::guests::config::GuestConfig;
@@ -25,10 +23,7 @@ pub(super) fn sync_local_disks(root: &Sysroot, config_file: &str) -> Result<()> 
             && root.try_exists(path)?
             && !root.path(path).is_dir()
         {
-            File::open(root.path(path))
-                .and_then(|image| image.sync_all())
-                .with_context(|| format!("syncing {path}"))?;
-            files::sync_parent_dir(&root.path(path))?;
+            files::sync(&root.path(path))?;
         }
     }
     Ok(())

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use cias_host::files;
 use cias_host::runner::Command;
 use cias_host::system::{Sysroot, System};
 use cias_platform::backup_jobs::GATEWAY_ARCHIVE;
@@ -99,7 +100,7 @@ pub(super) fn copy_newest_archive(system: &System) -> Result<CopyOutcome> {
             .env("HOME", "/root");
         system.runner.run(&fetch.timeout(FETCH_TIMEOUT))?;
         std::fs::File::open(&target)
-            .and_then(|file| file.sync_all())
+            .and_then(|file| files::sync_file(&file))
             .with_context(|| format!("flushing {UNVERIFIED_COPY}"))?;
     }
     super::replace_local_copy(system, &archive.name, archive.size)

@@ -234,7 +234,7 @@ fn download_archive(
         }
     };
 
-    file.sync_all().context("syncing the archive")?;
+    files::sync_file(&file).context("syncing the archive")?;
     let path = format!("{ARCHIVE_ON_NODE}{extension}");
     files::rename(&partial, &system.root.path(&path))?;
     Ok(path)

@@ -43,5 +43,5 @@ pub fn sync_membership(root: &Sysroot) -> Result<()> {
 }
 
 fn sync_file(root: &Sysroot, path: &str) -> Result<(), Error> {
-    File::open(root.path(path))?.sync_all()
+    files::sync_file(&File::open(root.path(path))?)
 }

@@ -1,0 +1,70 @@
+//! An fsync that also holds with the ext3 driver of kernel 2.6.32.
+//!
+//! That driver waits for the transaction with a file's last change only while it is still open. If
+//! another writer's commit has taken it, fsync returns before it is on disk. Its fdatasync also
+//! forgets a new length that needs no new block.
+
+use std::fs::File;
+use std::io;
+
+use nix::errno::Errno;
+use nix::sys::statfs::{EXT3_SUPER_MAGIC, fstatfs};
+
+use crate::syscalls;
+
+/// Returns once the content, the length and the other attributes of `file` are on disk.
+pub fn sync_file(file: &File) -> io::Result<()> {
+    file.sync_all()?;
+    if is_on_ext3_driver(file) {
+        wait_for_earlier_commits(file)?;
+    }
+    Ok(())
+}
+
+/// Both drivers report the same magic number, but only that of ext4 knows this request.
+fn is_on_ext3_driver(file: &File) -> bool {
+    fstatfs(file).is_ok_and(|found| found.filesystem_type() == EXT3_SUPER_MAGIC)
+        && syscalls::allocate_delayed_blocks(file) == Err(Errno::ENOTTY)
+}
+
+/// After one fsync, the file's transaction is no longer open. So a change of its ctime goes into a
+/// later one. The second fsync waits for that one, or finds that its commit has begun, and the
+/// journal commits one transaction at a time.
+fn wait_for_earlier_commits(file: &File) -> io::Result<()> {
+    std::os::unix::fs::fchown(file, None, None)?;
+    file.sync_all()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::MetadataExt;
+    use std::time::{Duration, Instant};
+
+    use super::*;
+
+    #[test]
+    fn the_second_sync_changes_only_the_ctime_of_a_file_or_directory_that_is_open_for_reading() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("vote");
+        crate::files::write(&path, "1", 0o640).unwrap();
+
+        for path in [&path, directory.path()] {
+            let file = File::open(path).unwrap();
+            let state = || {
+                let found = file.metadata().unwrap();
+                let kept = (found.modified().unwrap(), found.mode(), found.uid());
+                ((found.ctime(), found.ctime_nsec()), kept)
+            };
+            let (first_ctime, kept) = state();
+
+            // The file system's clock has coarse ticks.
+            let deadline = Instant::now() + Duration::from_secs(30);
+            while state().0 == first_ctime {
+                assert!(Instant::now() < deadline, "the inode has not changed");
+                wait_for_earlier_commits(&file).unwrap();
+            }
+            assert_eq!(state().1, kept);
+            assert!(!is_on_ext3_driver(&file), "today's kernels have none");
+        }
+    }
+}
