@@ -229,7 +229,7 @@ fn blank_disks_are_formatted_and_mounted_and_foreign_ones_stay_as_they_are() {
 
         let uuid = found.uuid.as_deref().unwrap();
         assert!(site_uuid::is_site_uuid(&site.secrets.key, uuid), "{uuid}");
-        wanted = format!("{wanted}UUID={uuid} /data/{data} ext3 noatime,nofail 0 0\n");
+        wanted = format!("{wanted}UUID={uuid} /data/{data} ext4 noatime,nofail 0 0\n");
     }
     assert_eq!(fstab(&machine), wanted);
     assert!(!machine.root().join("var/lib/cias/formatting.json").exists());
@@ -541,6 +541,32 @@ fn an_interruption_stops_all_writes_and_the_next_run_resumes() {
     machine.errors.clear();
     assert_eq!(boot(&machine, &site).1, Vec::<String>::new());
     assert_eq!(disk(&machine, "eda").mounts, ["/data/disk1"]);
+}
+
+#[test]
+fn the_ext4_driver_leaves_the_format_alone_and_a_kernel_without_it_keeps_its_disks() {
+    needs_root!();
+    let mut machine = node();
+    let site = site_with("");
+    machine.add("eda", GIB, |_| ());
+    let file = machine.root().join("data/disk1/kept");
+    let has_mounted_as = |machine: &Machine, fs_type: &str| {
+        let calls = machine.calls.lock().unwrap();
+        let start = format!("mount -t {fs_type} ");
+        calls.iter().any(|line| line.starts_with(&start))
+    };
+
+    boot(&machine, &site);
+    assert!(has_mounted_as(&machine, "ext4") && !has_mounted_as(&machine, "ext3"));
+    fs::write(&file, "data").unwrap();
+    machine.unmount_all();
+
+    // The type ext3 is refused for a file system with any feature of ext4.
+    let refusal = "unknown filesystem type 'ext4'".into();
+    machine.answers.push(("mount -t ext4".into(), 32, refusal));
+    assert_eq!(boot(&machine, &site).1, Vec::<String>::new());
+    assert!(has_mounted_as(&machine, "ext3"));
+    assert_eq!(fs::read_to_string(&file).unwrap(), "data");
 }
 
 #[test]

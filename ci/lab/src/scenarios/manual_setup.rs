@@ -187,7 +187,7 @@ fn run_setup(guest: &mut QemuGuest, code: u8) -> Result<()> {
 /// The node has its name and network by the plan, nothing that the person set, and sees both nodes.
 fn assert_is_node(node: &SshNode, name: &str, disks: &str) -> Result<()> {
     node.assert_output("hostname", name)?;
-    node.assert_output("mount | grep -c ' on /data/.* type ext3 '", disks)?;
+    node.assert_output("mount | grep -c ' on /data/.* type ext4 '", disks)?;
     node.assert_output("readlink /etc/pve/local", &format!("nodes/{name}"))?;
     node.assert_output("ls /etc/pve/nodes", &NODES.map(|(_, name)| name).join("\n"))?;
     node.assert_output("ls /sys/class/net/vmbr0/brif", "bond0")?;

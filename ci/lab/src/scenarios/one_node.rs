@@ -58,8 +58,8 @@ pub(crate) fn one_node(lab: &Lab) -> Result<()> {
     )?;
 
     // Both blank disks, mounted by UUID; the third was refused with its reason.
-    node.assert_output("mount | grep -c ' on /data/.* type ext3 '", "2")?;
-    node.assert_output("grep -c '^UUID=[^ ]* /data/[^ ]* ext3 ' /etc/fstab", "2")?;
+    node.assert_output("mount | grep -c ' on /data/.* type ext4 '", "2")?;
+    node.assert_output("grep -c '^UUID=[^ ]* /data/[^ ]* ext4 ' /etc/fstab", "2")?;
     node.assert_output_contains("cias status --json", "vdd")?;
 
     // Packages that came through the image and the stock loop.

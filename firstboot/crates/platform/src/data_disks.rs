@@ -10,6 +10,9 @@ pub trait DataDiskSupport: Sync {
     /// Whether ext3 flushes the disk's cache without the mount option `barrier=1`.
     fn has_ext3_barriers_by_default(&self) -> bool;
 
+    /// Whether the type `ext3` names a driver of its own. From Linux 4.3 on it is that of ext4.
+    fn has_separate_ext3_driver(&self) -> bool;
+
     /// The options of a data disk's line in fstab. With them a missing disk does not stop the boot.
     fn fstab_options(&self) -> &'static str;
 }
@@ -34,6 +37,10 @@ impl DataDiskSupport for Debian7 {
         false
     }
 
+    fn has_separate_ext3_driver(&self) -> bool {
+        true
+    }
+
     /// `mount -a` of util-linux 2.20, which mountall.sh calls, silently skips a missing disk that
     /// has `nofail`.
     fn fstab_options(&self) -> &'static str {
@@ -50,6 +57,10 @@ impl DataDiskSupport for Debian13 {
 
     fn has_ext3_barriers_by_default(&self) -> bool {
         true
+    }
+
+    fn has_separate_ext3_driver(&self) -> bool {
+        false
     }
 
     /// systemd orders nothing after a mount with `nofail`. Without the `before`, it would mount the

@@ -20,13 +20,14 @@ use crate::services::moosefs::{detect, diskless, history, old_mount, rival};
 use crate::state::role::is_voting;
 use crate::status::health::probes::{WRITE_PROBE, redundancy};
 
-pub(crate) const STORAGE_CHECKS: [(&str, Check); 7] = [
+pub(crate) const STORAGE_CHECKS: [(&str, Check); 8] = [
     ("the packages", check_packages),
     (
         "the version of MooseFS",
         super::moosefs_version::check_version,
     ),
     ("the disks", check_barriers),
+    ("the disks", check_drivers),
     ("the mounts", check_mounts),
     ("the metalogger", check_metalogger),
     ("the chunkserver", check_kept_out_chunkserver),
@@ -57,6 +58,17 @@ fn check_barriers(system: &System, node: &CheckContext) -> Result<Vec<Finding>> 
             .with_remedy("cias run")
     };
     Ok(disks::barriers::warnings(&system.root)?
+        .into_iter()
+        .map(finding)
+        .collect())
+}
+
+fn check_drivers(system: &System, node: &CheckContext) -> Result<Vec<Finding>> {
+    let finding = |warning| {
+        node.finding(FindingKind::Disk, warning)
+            .with_remedy("cias maintenance on && reboot")
+    };
+    Ok(disks::driver::warnings(&system.root)?
         .into_iter()
         .map(finding)
         .collect())

@@ -14,6 +14,7 @@ use cias_machine::install::preinstall::clear;
 use cias_platform::Platform;
 use cias_site::DataFilesystem;
 
+use super::driver::mount_type;
 use super::errors::ErrorTask;
 use super::fstab::Fstab;
 
@@ -137,7 +138,12 @@ pub(crate) fn mount_disks(system: &System, plan: &[PlannedDisk]) -> Result<Batch
             if !planned.is_mounted() {
                 files::create_dir(&system.root.path(&mount_point), 0o755)?;
             }
-            fstab.add(uuid, name, planned.filesystem, options);
+            fstab.add(
+                uuid,
+                name,
+                mount_type(&system.root, planned.filesystem),
+                options,
+            );
         }
     }
     if fstab.text() != original {
@@ -151,26 +157,41 @@ pub(crate) fn mount_disks(system: &System, plan: &[PlannedDisk]) -> Result<Batch
         let Some(mount_point) = planned.mount_point() else {
             continue;
         };
-        let command = mount_command(system, planned, &mount_point, "noatime");
-        if let Err(error) = system.runner.run(&command) {
+        if let Err(error) = mount(system, planned, &mount_point, "noatime") {
             outcome.record_failure(planned, &format!("mounted at {mount_point}"), error);
         }
     }
     Ok(outcome)
 }
 
-pub(super) fn mount_command(
+/// A kernel without the ext4 driver still gets its ext3 disks, and the doctor reports that.
+pub(super) fn mount(
     system: &System,
     planned: &PlannedDisk,
     mount_point: &str,
     options: &str,
-) -> Command {
-    Command::new("mount")
-        .args(["-t", planned.filesystem.name(), "-o", options])
-        .args([
-            planned.disk.path.to_string_lossy(),
-            system.root.path(mount_point).to_string_lossy(),
-        ])
+) -> Result<()> {
+    let mount_as = |filesystem: DataFilesystem| {
+        let command = Command::new("mount")
+            .args(["-t", filesystem.name(), "-o", options])
+            .args([
+                planned.disk.path.to_string_lossy(),
+                system.root.path(mount_point).to_string_lossy(),
+            ]);
+        system.runner.run(&command).map(drop)
+    };
+
+    let preferred = mount_type(&system.root, planned.filesystem);
+    match mount_as(preferred) {
+        Err(error)
+            if preferred != planned.filesystem
+                && ErrorClass::of(&error) != ErrorClass::Interrupted =>
+        {
+            log::info!("{mount_point} is mounted as ext3 instead: {error:#}");
+            mount_as(planned.filesystem)
+        }
+        result => result,
+    }
 }
 
 /// Runs the [`ErrorTask`] of each disk of `plan` that has one.
@@ -222,7 +243,7 @@ mod tests {
         assert_eq!(std::fs::read(&path).unwrap(), theirs);
         for _ in 0..2 {
             mount_disks(&system, std::slice::from_ref(&item)).unwrap();
-            let ours = b"UUID=u /data/disk1 ext3 noatime,nofail 0 0\n";
+            let ours = b"UUID=u /data/disk1 ext4 noatime,nofail 0 0\n";
             assert_eq!(std::fs::read(&path).unwrap(), [&theirs[..], ours].concat());
         }
     }

@@ -2,6 +2,9 @@
 //! in the disk's cache, where a power cut loses it.
 //!
 //! An administrator whose controller has a battery may turn them off in fstab, and that stays.
+//!
+//! The step also gives the data disks' lines in fstab to the [`driver`] of ext4, which has barriers
+//! by default.
 
 use std::cell::Cell;
 
@@ -11,9 +14,10 @@ use cias_host::runner::Command;
 use cias_host::system::{Sysroot, System};
 use cias_host::{files, logging, mounts};
 use cias_platform::Platform;
+use cias_site::DataFilesystem;
 
-use super::data_mount_points;
 use super::fstab::{Fstab, FstabEntry};
+use super::{data_mount_points, driver};
 use crate::state::step::{Step, StepFinding};
 
 const FSTAB_FILE: &str = "/etc/fstab";
@@ -35,6 +39,8 @@ fn barrier_setting(options: &str) -> Option<bool> {
 #[derive(Default)]
 struct MissingBarriers {
     in_fstab: Vec<String>,
+    /// The data disks that get the type ext4 in fstab, instead of an option.
+    wrong_driver: Vec<String>,
     mounted: Vec<String>,
 }
 
@@ -47,7 +53,10 @@ impl MissingBarriers {
         let mut points = Vec::from(SYSTEM_MOUNT_POINTS.map(String::from));
         points.extend(data_mount_points(root)?);
 
-        let mut missing = Self::default();
+        let mut missing = Self {
+            wrong_driver: driver::outdated_in_fstab(root, &fstab)?,
+            ..Self::default()
+        };
         for point in points {
             if let Some(FstabEntry {
                 fs_type, options, ..
@@ -55,6 +64,7 @@ impl MissingBarriers {
             {
                 match barrier_setting(options) {
                     Some(false) => continue,
+                    None if missing.wrong_driver.contains(&point) => {}
                     None if fs_type == "ext3" && !is_default => {
                         missing.in_fstab.push(point.clone());
                     }
@@ -122,10 +132,13 @@ fn turn_on(system: &System) -> Result<Vec<String>> {
 
     // The remounts come first, so that the new fstab is flushed too.
     let warnings = remount(system, &missing.mounted)?;
-    if !missing.in_fstab.is_empty() {
+    if !missing.in_fstab.is_empty() || !missing.wrong_driver.is_empty() {
         let mut fstab = Fstab::parse(&root.read_text(FSTAB_FILE)?);
         for point in &missing.in_fstab {
             fstab.add_option(point, BARRIERS_ON);
+        }
+        for point in &missing.wrong_driver {
+            fstab.set_type(point, DataFilesystem::Ext4);
         }
         files::rewrite(&root.path(FSTAB_FILE), files::encode_lossless(fstab.text()))?;
     }
@@ -160,6 +173,11 @@ impl Step for WriteBarriersStep {
             finding
                 .todo
                 .push(format!("add {BARRIERS_ON} to {point} in {FSTAB_FILE}"));
+        }
+        for point in missing.wrong_driver {
+            finding
+                .todo
+                .push(format!("give {point} the type ext4 in {FSTAB_FILE}"));
         }
         Ok(finding)
     }

@@ -14,7 +14,7 @@ use cias_host::runner::Command;
 use cias_host::system::{Sysroot, System};
 use cias_machine::data_disks::{DiskVerdict, PlannedDisk};
 
-use super::apply::mount_command;
+use super::apply::mount;
 use super::fstab::Fstab;
 use crate::services::moosefs::daemon::MfsDaemon;
 use crate::services::recovery::store;
@@ -139,8 +139,7 @@ fn check_and_mount(system: &System, planned: &PlannedDisk, point: &str) -> Resul
     } else {
         "noatime,ro".to_owned()
     };
-    let mount = mount_command(system, planned, point, &options);
-    system.runner.run(&mount)?;
+    mount(system, planned, point, &options)?;
     let output = output.with_context(|| format!("{point} stays read-only and unchecked"))?;
     ensure!(
         is_clean,

@@ -1,5 +1,5 @@
 //! Edits `/etc/fstab`. Our lines mount a UUID below `/data`; all others are kept byte for byte,
-//! unless an option is added to them.
+//! unless an option is added to them or their type is changed.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -18,6 +18,8 @@ pub(crate) struct FstabEntry<'a> {
     pub(crate) fs_type: &'a str,
     /// Separated by commas.
     pub(crate) options: &'a str,
+    /// The offset in the file at which the type begins.
+    type_start: usize,
     /// The offset in the file at which the options end.
     options_end: usize,
 }
@@ -104,11 +106,12 @@ impl Fstab {
                 return None;
             }
 
-            let options_start = options.as_ptr().addr() - self.text.as_ptr().addr();
+            let offset_of = |field: &str| field.as_ptr().addr() - self.text.as_ptr().addr();
             Some(FstabEntry {
                 fs_type,
                 options,
-                options_end: options_start + options.len(),
+                type_start: offset_of(fs_type),
+                options_end: offset_of(options) + options.len(),
             })
         })
     }
@@ -118,6 +121,14 @@ impl Fstab {
         if let Some(entry) = self.entry(mount_point) {
             let end = entry.options_end;
             self.text.insert_str(end, &format!(",{option}"));
+        }
+    }
+
+    /// Changes the type in the line for `mount_point`.
+    pub(crate) fn set_type(&mut self, mount_point: &str, filesystem: DataFilesystem) {
+        if let Some(entry) = self.entry(mount_point) {
+            let field = entry.type_start..entry.type_start + entry.fs_type.len();
+            self.text.replace_range(field, filesystem.name());
         }
     }
 

@@ -9,6 +9,7 @@ pub mod addition;
 mod apply;
 pub(crate) mod barriers;
 mod claims;
+pub(crate) mod driver;
 pub(crate) mod errors;
 mod fstab;
 pub mod list;

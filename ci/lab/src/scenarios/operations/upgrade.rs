@@ -379,7 +379,7 @@ fn check_upgraded(rack: &Rack) -> Result<()> {
         rack.wait_on_each(
             "iptables -S INPUT | grep cias-access && grep -x 'UseDNS no' /etc/ssh/sshd_config",
         )?;
-        rack.wait_on_each("grep ' /data/disk1 ext3 .*,barrier=1 ' /etc/fstab")?;
+        rack.wait_on_each("grep ' /data/disk1 ext4 noatime,nofail' /etc/fstab")?;
     }
     Ok(())
 }
