@@ -92,6 +92,8 @@ pub(crate) fn make(
     document["role"]["priority"] = value(50);
     document["role"]["founder"]["serial"] = value(FOUNDER_SERIAL);
     document["install"]["disk"]["serial"] = value(SYSTEM_DISK_SERIAL);
+    // As on the nodes of earlier releases. Some scenarios choose ext4, as `init` does.
+    document["install"]["filesystem"] = value("ext3");
     document["install"]["countdown"] = value(2);
     change(&mut document);
     files::write(&site.file, document.to_string(), 0o600)?;

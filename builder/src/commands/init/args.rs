@@ -81,6 +81,10 @@ pub struct InitArgs {
     /// With disks, MooseFS takes all blank disks besides the system disk. With system-disk it also
     /// takes that much of the system disk, which suits servers with one disk. With nfs and none
     /// there is no MooseFS, and only the system disk is touched.
+    ///
+    /// MooseFS keeps two copies. After a node has failed, some data has only one until it is copied
+    /// again. To avoid that, append `,copies=3` to disks or system-disk=GIB. That needs three nodes,
+    /// half as much disk space again, and twice the network traffic for writes.
     #[arg(long, value_name = "KIND")]
     pub(crate) shared_storage: Option<String>,
     /// The package repository of Proxmox VE 9, such as no-subscription or enterprise

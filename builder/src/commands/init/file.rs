@@ -2,6 +2,7 @@
 //! fresh secrets.
 
 use anyhow::Result;
+use cias_site::ProxmoxVersion;
 use toml_edit::Value;
 
 use super::admin_networks;
@@ -127,6 +128,10 @@ fn site_template(given: &SiteAnswers) -> String {
     if let Some(version) = given.version {
         site = set_in_section(&site, "proxmox", "version", version.number());
     }
+    // The ext3 driver of Proxmox VE 3.2 can lose what was synced. Proxmox VE 9 always gets ext4.
+    if given.version != Some(ProxmoxVersion::Pve9) {
+        site = set_in_section(&site, "install", "filesystem", "ext4");
+    }
     if let Some(repository) = &given.repository {
         site = set_in_section(&site, "proxmox", "repository", repository);
     }
@@ -173,7 +178,7 @@ mod tests {
                 .resolve(&Prompter::Unattended, &mut addresses)
                 .unwrap(),
             addresses,
-            storage: SharedStorage::DataDisks,
+            storage: SharedStorage::DataDisks { copies: 2 },
             ssh_keys: None,
             version: None,
             repository: None,
@@ -190,9 +195,29 @@ mod tests {
             automatic: AutomaticArgs::default()
                 .resolve(
                     &Prompter::Unattended,
-                    family::of_version(cias_site::ProxmoxVersion::Pve3),
+                    family::of_version(ProxmoxVersion::Pve3),
                 )
                 .unwrap(),
+        }
+    }
+
+    #[test]
+    fn a_new_site_has_ext4_for_its_system_and_three_copies_on_request() {
+        for (answer, copies) in [
+            ("disks", 2),
+            ("disks,copies=3", 3),
+            ("system-disk=20,copies=3", 3),
+        ] {
+            let given = SiteAnswers {
+                storage: SharedStorage::parse(answer).unwrap(),
+                ..complete()
+            };
+            let site = cias_site::from_text(&render(&given, None).unwrap().0).unwrap();
+            assert_eq!(site.moosefs.goal, copies);
+            assert_eq!(site.install.filesystem, "ext4");
+        }
+        for wrong in ["none,copies=3", "nfs=nas:/a,copies=3", "disks,copies=1"] {
+            assert!(SharedStorage::parse(wrong).is_err(), "{wrong}");
         }
     }
 
