@@ -10,6 +10,7 @@ use cias_platform::programs::quiet_runner;
 use crate::services::moosefs::chunks::MetadataClient;
 use crate::services::moosefs::daemon::MfsDaemon;
 use crate::services::moosefs::disk_faults::{self, DiskFault};
+use crate::services::moosefs::rival;
 use crate::state::journal;
 
 pub(super) const DISK_CHECK_INTERVAL: Duration = Duration::from_secs(10);
@@ -20,6 +21,10 @@ const TAKE_BACK_INTERVAL: Duration = Duration::from_hours(1);
 /// After a takeover, chunks are missing until their chunkservers have connected.
 const RECONNECT_TIME: Duration = Duration::from_secs(30);
 
+/// How long a take-back waits for copying that makes no progress. Guests wait for the missing chunks
+/// meanwhile.
+const COPY_PATIENCE: Duration = Duration::from_mins(2);
+
 #[derive(Default)]
 pub(super) struct DiskWatcher {
     faults: Vec<DiskFault>,
@@ -29,6 +34,8 @@ pub(super) struct DiskWatcher {
     needed_since: Option<Duration>,
     /// How many chunks were missing at the last take-back, as long as none of them has returned.
     missing_at_take_back: u64,
+    /// The fewest chunks that have waited for their second copy, and the monotonic time since when.
+    fewest_awaited: Option<(u64, Duration)>,
 }
 
 impl DiskWatcher {
@@ -37,6 +44,7 @@ impl DiskWatcher {
         if faults.is_empty() && self.missing_at_take_back == 0 {
             self.faults.clear();
             self.needed_since = None;
+            self.fewest_awaited = None;
             return Ok(());
         }
 
@@ -46,12 +54,18 @@ impl DiskWatcher {
 
         self.faults = faults;
 
-        let missing = MetadataClient::at_vip(root, &site)
-            .and_then(|server| server.chunk_matrix(true))
+        let counts = MetadataClient::at_vip(root, &site)
+            .and_then(|server| Ok((server.chunk_matrix(true)?, server.usage()?)))
             .inspect_err(|error| log::debug!("counting the missing chunks: {error:#}"))
-            .map(|matrix| matrix.missing())
             .ok();
-        let is_due = self.observe(missing, clock::monotonic());
+        // The node's other disks may have the only copy of a chunk, and would stop too.
+        let has_working_disk = rival::configured_disks(root).len() > self.faults.len();
+        let awaited = match &counts {
+            Some((chunks, servers)) if has_working_disk => chunks.awaiting_second_copy(servers),
+            _ => 0,
+        };
+        let missing = counts.map(|(chunks, _)| chunks.missing());
+        let is_due = self.observe(missing, awaited, clock::monotonic());
         if is_due {
             let missing = self.missing_at_take_back;
             log::warn!("{missing} chunks have no copy, so the failed data disk is tried again");
@@ -61,8 +75,20 @@ impl DiskWatcher {
         Ok(())
     }
 
-    /// Records the number of `missing` chunks if it is known, and returns whether to take the disk back now.
-    fn observe(&mut self, missing: Option<u64>, now: Duration) -> bool {
+    /// Records how many chunks wait for their second copy, and returns whether they are getting it.
+    fn observe_copying(&mut self, awaited: u64, now: Duration) -> bool {
+        self.fewest_awaited.take_if(|(fewest, _)| awaited < *fewest);
+        if awaited == 0 {
+            return false;
+        }
+        let (_, since) = *self.fewest_awaited.get_or_insert((awaited, now));
+        now < since + COPY_PATIENCE
+    }
+
+    /// Records the number of `missing` chunks if it is known, and returns whether to take the disk
+    /// back now. `awaited` chunks may have their only copy on this node's other disks.
+    fn observe(&mut self, missing: Option<u64>, awaited: u64, now: Duration) -> bool {
+        let is_copying = self.observe_copying(awaited, now);
         if missing.is_some_and(|count| count < self.missing_at_take_back) {
             self.missing_at_take_back = 0;
         }
@@ -77,6 +103,7 @@ impl DiskWatcher {
 
         let needed_since = *self.needed_since.get_or_insert(now);
         let is_due = now >= needed_since + RECONNECT_TIME
+            && !is_copying
             && self
                 .taken_back_at
                 .is_none_or(|last| now >= last + TAKE_BACK_INTERVAL);
@@ -103,7 +130,7 @@ mod tests {
 
         let mut checks = Vec::new();
         for (check, count) in (0..).zip(counts.chars()) {
-            let is_due = watcher.observe(count.to_digit(10).map(u64::from), interval * check);
+            let is_due = watcher.observe(count.to_digit(10).map(u64::from), 0, interval * check);
             checks.extend(is_due.then_some(check));
         }
         checks
@@ -122,6 +149,25 @@ mod tests {
                 wanted,
                 "{counts}"
             );
+        }
+    }
+
+    #[test]
+    fn a_take_back_waits_while_other_chunks_are_getting_their_second_copy() {
+        for (awaited, wanted) in [
+            ([0; 6], 1),
+            ([9, 7, 5, 3, 0, 0], 4),
+            ([9, 7, 7, 8, 7, 7], 3),
+        ] {
+            let mut watcher = DiskWatcher::default();
+            watcher.faults.push(DiskFault {
+                mount_point: "/data/disk1".into(),
+                hangs: false,
+            });
+            let first = (0..).zip(awaited).position(|(minute, awaited)| {
+                watcher.observe(Some(1), awaited, Duration::from_mins(minute))
+            });
+            assert_eq!(first, Some(wanted), "{awaited:?}");
         }
     }
 

@@ -147,8 +147,9 @@ fn chunks_still_to_copy(local_node: &LocalNode, server: &MetadataClient) -> Opti
         .ok()?
         .under_replicated(others.len().max(1));
 
-    // The counts mean nothing until the metadata server knows that this node is draining.
-    if own.is_some_and(|own| own.size > 0) {
+    // The counts mean nothing until the metadata server knows that this node is draining, or
+    // while a chunkserver comes or goes.
+    if own.is_some_and(|own| own.size > 0) || server.is_counting_chunks().ok()? {
         return None;
     }
     Some(undergoal.saturating_sub(lost))
@@ -161,6 +162,22 @@ pub fn run(local_node: &LocalNode) -> Result<()> {
     }
     files::write(&local_node.root.path(DRAIN_MARKER), "", 0o644)?;
     local_node.converge()?;
+    wait_until_drained(local_node)
+}
+
+/// Returns at once if no chunk has come to depend on this node since [`run`], and otherwise waits.
+pub(super) fn confirm(local_node: &LocalNode) -> Result<()> {
+    if !local_node.site.moosefs.enable {
+        return Ok(());
+    }
+    let server = MetadataClient::at_vip(local_node.root, &local_node.site)?;
+    if chunks_still_to_copy(local_node, &server) == Some(0) {
+        return Ok(());
+    }
+    wait_until_drained(local_node)
+}
+
+fn wait_until_drained(local_node: &LocalNode) -> Result<()> {
     let server = MetadataClient::at_vip(local_node.root, &local_node.site)?;
     let advice = "`cias leave` goes on, `cias maintenance off` calls it off";
     wait_until_copied(local_node, &server, advice, || {

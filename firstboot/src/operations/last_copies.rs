@@ -10,7 +10,7 @@ use anyhow::{Context, Result};
 use cias_host::{clock, files};
 
 use super::drain::{self, DRAIN_POLL_INTERVAL, PROGRESS_INTERVAL, STABLE_POLLS};
-use super::local_node::{LocalNode, refused};
+use super::local_node::{LocalNode, SETTLE_TIMEOUT, refused};
 use crate::cluster::peers;
 use crate::services::moosefs::chunks::{ChunkserverUsage, MetadataClient};
 use crate::services::moosefs::conf::DRAIN_MARKER;
@@ -75,6 +75,11 @@ pub(crate) fn ensure_copied(local_node: &LocalNode) -> Result<bool> {
     let server = MetadataClient::at_vip(root, &local_node.site)?;
     let context =
         "asking MooseFS whether this node has the only copy of a chunk (--force skips that)";
+    // The copies of a chunkserver that has just left still count for a while.
+    let is_settled = || server.is_counting_chunks().ok().filter(|counts| !counts);
+    local_node
+        .wait_for("the count of the chunks", SETTLE_TIMEOUT, is_settled)
+        .context(context)?;
     let usage = server.usage().context(context)?;
     let holds_chunks = usage.iter().any(|chunkserver| {
         chunkserver.address == local_node.identity.address
@@ -167,15 +172,15 @@ fn refuse_only_copy(count: u64, why: &str) -> anyhow::Error {
 }
 
 /// How many chunks on draining disks have no more regular copies than there are `unreliable`
-/// chunkservers. `None` while the metadata server does not answer, or does not know yet that this
-/// node is draining.
+/// chunkservers. `None` while the metadata server does not answer, is still counting, or does not
+/// know yet that this node is draining.
 fn dependent_chunks(
     local_node: &LocalNode,
     server: &MetadataClient,
     unreliable: usize,
 ) -> Option<u64> {
     let (own, _) = drain::own_and_other_chunkservers(local_node, server).ok()?;
-    if own?.size > 0 {
+    if own?.size > 0 || server.is_counting_chunks().ok()? {
         return None;
     }
 

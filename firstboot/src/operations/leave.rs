@@ -154,6 +154,7 @@ fn hand_everything_over(
     done.append(Evacuation::plan(local_node, true, Some(&Plan::default()))?.execute(local_node)?);
 
     root_keys::back_up(local_node.root)?;
+    drain::confirm(local_node)?;
     services::stop(local_node.system, StopReason::Shutdown)?;
     Ok(done)
 }

@@ -107,12 +107,11 @@ pub(super) fn evacuate_this_node(
     }
 
     let marked_before = nodes_in_maintenance(local_node);
+    let copied_line = format!("the chunks that only {name} had were copied to other nodes");
     if !is_forced {
         let has_copied = last_copies::ensure_copied(local_node)?;
         if has_copied {
-            done.steps.push(format!(
-                "the chunks that only {name} had were copied to other nodes"
-            ));
+            done.steps.push(copied_line.clone());
             // Copying has taken minutes, so the plan may be stale.
             evacuation = Evacuation::plan(local_node, false, Some(&evacuation.guests))?;
         }
@@ -130,9 +129,20 @@ pub(super) fn evacuate_this_node(
         rechecked?;
     }
 
-    done.append(evacuation.execute(local_node)?);
+    let moved = evacuation.execute(local_node)?;
+    let has_moved = !moved.steps.is_empty();
+    done.append(moved);
     // Only now, because ha-manager would otherwise move its guests by a plan of its own.
     ha_manager::begin_maintenance(local_node.system, name)?;
+
+    // The moves may have taken long, and a write goes on with one copy if the other is away.
+    if has_moved && !is_forced {
+        let has_copied = last_copies::ensure_copied(local_node)
+            .with_context(|| format!("{name} has handed over its work, but must stay on"))?;
+        if has_copied && !done.steps.contains(&copied_line) {
+            done.steps.push(copied_line);
+        }
+    }
     if let Some(unreachable) = local_node.nodes_needed_for_majority() {
         done.follow_ups.push(format!(
             "leave {name} on until {unreachable} is back: the others have no majority"

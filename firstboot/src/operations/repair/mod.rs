@@ -190,12 +190,15 @@ fn execute(
             local_node.request(&peer, request::StageChunk(recipe.clone()))?;
         }
     }
+    nodes.wait_for_second_copies(local_node)?;
     ensure!(
         current_state(local_node, &plan.repaired)? == plan.repaired,
         "the chunks have changed since the plan was made, and nothing was replaced: run the command again"
     );
 
     for (node, exchange) in plan.exchanges {
+        // What was written during the last restart has only one copy.
+        nodes.wait_for_second_copies(local_node)?;
         log::info!("{node} restarts its chunkserver");
         let peer = peers::find(local_node.root, &node)?;
         local_node.request(&peer, request::ExchangeChunks(exchange))?;

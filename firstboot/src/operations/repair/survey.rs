@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use cias_host::system::System;
 
 use crate::cluster::peers::{self, ClusterPeer};
@@ -11,6 +11,9 @@ use crate::operations::local_node::{LocalNode, SETTLE_TIMEOUT};
 use crate::operations::request::{self, ChunkCopy};
 use crate::services::moosefs::chunks::MetadataClient;
 use crate::services::moosefs::file_health::{self, FileChunk, FileSearch};
+
+/// How long `MooseFS` may take to make missing copies.
+const COPY_TIMEOUT: Duration = Duration::from_mins(15);
 
 /// The chunks without a valid copy in all files.
 pub(super) fn missing_chunks(system: &System) -> Result<Vec<FileChunk>> {
@@ -72,6 +75,19 @@ impl StorageNodes {
                 Some(nodes)
             },
         )
+    }
+
+    /// Waits until no chunkserver has the only copy of a chunk that can get another. The chunks that
+    /// had no copy at first are not waited for: a later restart may still have to free their way.
+    pub(super) fn wait_for_second_copies(&self, local_node: &LocalNode) -> Result<()> {
+        let server = MetadataClient::at_vip(local_node.root, &local_node.site)?;
+        local_node.retry(COPY_TIMEOUT, Duration::from_secs(2), || {
+            let chunks = server.chunk_matrix(true)?;
+            let recovered = self.missing_count.saturating_sub(chunks.missing());
+            let awaited = chunks.awaiting_second_copy(&server.usage()?);
+            ensure!(awaited <= recovered, "{awaited} chunks have only one copy");
+            Ok(())
+        })
     }
 
     /// Reads all copies of `chunks`.

@@ -70,6 +70,15 @@ impl ChunkMatrix {
         self.under_replicated(1)
     }
 
+    /// How many chunks have one copy, and will get a second one on the `chunkservers`.
+    pub(crate) fn awaiting_second_copy(&self, chunkservers: &[ChunkserverUsage]) -> u64 {
+        let can_take_chunks = |server: &&ChunkserverUsage| server.is_connected && server.free > 0;
+        if chunkservers.iter().filter(can_take_chunks).count() < 2 {
+            return 0;
+        }
+        self.under_replicated(2) - self.missing()
+    }
+
     /// How many chunks in use have at most `copies` copies, whatever their goal.
     pub(crate) fn with_at_most(&self, copies: usize) -> u64 {
         self.0
@@ -316,6 +325,19 @@ mod tests {
         assert_eq!(
             [0, 1, 2].map(|copies| matrix.with_at_most(copies)),
             [10, 110, 11_110]
+        );
+
+        let server = |is_connected, free| ChunkserverUsage {
+            address: Ipv4Addr::LOCALHOST,
+            is_connected,
+            stored: 0,
+            size: 1,
+            free,
+        };
+        let others = [server(true, 1), server(true, 0), server(false, 1)];
+        assert_eq!(
+            others.map(|other| matrix.awaiting_second_copy(&[server(true, 1), other])),
+            [100, 0, 0]
         );
     }
 }
