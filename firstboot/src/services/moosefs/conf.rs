@@ -9,7 +9,7 @@ use super::config_file::{ConfigFile, MFS_CONFIG_DIR};
 use super::data_disks::{DataDisk, DiskAccess};
 use super::dialect::Dialect;
 use super::password::{CLIENTS_DIRECTORY, MountPassword};
-use super::{MASTER_HOSTNAME, MFS_DATA_DIR, MFS_USER, auth, quorum, retention};
+use super::{MASTER_HOSTNAME, MFS_DATA_DIR, MFS_USER, auth, locality, quorum, retention};
 
 /// While this file exists, the chunks of all disks of this node are copied to other nodes.
 pub(crate) const DRAIN_MARKER: &str = "/var/lib/cias/draining";
@@ -110,6 +110,11 @@ pub fn render_config(
         .collect();
     if file == ConfigFile::Master && dialect.is_durable() {
         settings.push(json!({"key": quorum::RULE_FILE_KEY, "value": quorum::RULE_FILE}));
+    }
+    if file == ConfigFile::Chunkserver
+        && let Some(label) = locality::own_label(dialect, site, identity)
+    {
+        settings.push(json!({"key": "LABELS", "value": label}));
     }
     let has_code = file == ConfigFile::Chunkserver || (file == ConfigFile::Master && requires_auth);
     if has_code && dialect.can_authenticate() {

@@ -313,6 +313,8 @@ impl Dialect for Version4 {
                 ("WRITES_DELAY_INIT", "0"),
                 ("REPLICATIONS_DELAY_INIT", "10"),
                 ("CHUNKS_LOOP_MIN_TIME", "60"),
+                ("CREATIONS_RESPECT_TOPOLOGY", "1"),
+                ("ACCEPTABLE_PERCENTAGE_DIFFERENCE", "10"),
             ],
             _ => V3_0.specific_settings(file),
         }

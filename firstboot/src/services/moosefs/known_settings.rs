@@ -92,6 +92,16 @@ pub(crate) const KNOWN_SETTINGS: &[KnownSetting] = &[
     ),
     since_v3(
         ConfigFile::Master,
+        "CREATIONS_RESPECT_TOPOLOGY",
+        "a new chunk gets a copy on the node that writes it",
+    ),
+    since_v3(
+        ConfigFile::Master,
+        "ACCEPTABLE_PERCENTAGE_DIFFERENCE",
+        "the most that it allows: at 1 %, rebalancing would soon move those copies away",
+    ),
+    since_v3(
+        ConfigFile::Master,
         "ATIME_MODE",
         "4: reading a file is no change, which every metalogger would have to take",
     ),
@@ -199,6 +209,11 @@ pub(crate) const KNOWN_SETTINGS: &[KnownSetting] = &[
         ConfigFile::Chunkserver,
         "HDD_FSYNC_BEFORE_CLOSE",
         "without our patches, a power cut then loses less",
+    ),
+    since_v3(
+        ConfigFile::Chunkserver,
+        "LABELS",
+        "the node's mount prefers the chunkserver with this label",
     ),
     since_v3(
         ConfigFile::Chunkserver,

@@ -27,6 +27,7 @@ pub(crate) mod goal;
 pub mod history;
 #[cfg(test)]
 mod known_settings;
+mod locality;
 pub(crate) mod log_tail;
 pub mod metadata;
 pub mod mount_point;

@@ -39,7 +39,7 @@ pub(crate) fn leave(rack: &mut Rack) -> Result<()> {
     first.run(RECORD_GATEWAY)?;
     rack.edit_site(ADD_GATEWAY)?;
 
-    // These files have one copy each, so every node holds the only copy of some of them.
+    // These files have one copy each, which is on the node that writes them.
     first.run(&format!(
         "qm stop 103 && mkdir /mnt/mfs/one && {}",
         set_copies_command(1, "/mnt/mfs/one")

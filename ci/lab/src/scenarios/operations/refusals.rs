@@ -106,13 +106,17 @@ pub(crate) fn migrations(rack: &mut Rack) -> Result<()> {
 
 /// A node that has the only copy of a chunk.
 pub(crate) fn last_copy(rack: &mut Rack) -> Result<()> {
-    // These files have one copy each, so every node holds the only copy of some of them.
+    // These files have one copy each, which is on the node that writes them.
     let first = &rack.servers[0];
     first.run(&format!(
         "mkdir /mnt/mfs/one && {}",
         set_copies_command(1, "/mnt/mfs/one")
     ))?;
-    first.run("for i in {1..24}; do echo $i | dd of=/mnt/mfs/one/$i conv=fsync; done")?;
+    for (server, files) in rack.servers.iter().zip(["{1..8}", "{9..16}", "{17..24}"]) {
+        server.run(&format!(
+            "for i in {files}; do echo $i | dd of=/mnt/mfs/one/$i conv=fsync; done"
+        ))?;
+    }
 
     rack.run_and_show(2, "cias maintenance on", &["were copied to other nodes"])?;
     rack.servers[2].run("poweroff")?;

@@ -126,11 +126,12 @@ pub(super) const MFSMOUNT: ProgramSpec = ProgramSpec {
             "mfsioretries",
             "mfswritecachesize",
             "mfsfsyncmintime",
+            "mfspreflabels",
             "direct_enable",
             "noexec",
         ],
     )],
-    source: "MF mfsmount/main.c, read; `mfsfsyncmintime`: 3.0 and 4; `direct_enable`: the shipped 4 (facts.md 18)",
+    source: "MF mfsmount/main.c, read; `mfsfsyncmintime`: 3.0 and 4; `mfspreflabels`, `direct_enable`: the shipped 4 (facts.md 18)",
 };
 
 pub(super) const MFSSETGOAL: ProgramSpec = ProgramSpec {

@@ -12,7 +12,7 @@ use cias_platform::init;
 
 use super::super::dialect::Dialect;
 use super::super::mount_point::{self, MFS_MOUNT_POINT, MountState, mount_state};
-use super::super::{MASTER_HOSTNAME, direct_io, noexec, old_mount, open_mounts};
+use super::super::{MASTER_HOSTNAME, direct_io, locality, noexec, old_mount, open_mounts};
 use super::{MooseFsStep, StepContext, protect, require_master_hostname, retry};
 use crate::services::moosefs::protocol;
 use crate::state::step::StepFinding;
@@ -74,8 +74,11 @@ fn mount(node: &StepContext, dialect: &dyn Dialect, system: &System) -> Result<(
         protocol::MASTER_CLIENT_PORT,
         node.identity.address
     );
+    let label = locality::own_label(dialect, &node.site, &node.identity);
+    let own_copies_first = label.map(|label| format!("mfspreflabels={label}"));
     let mut options = vec![common.as_str(), old_mount::RETRY_FOREVER];
     options.extend(dialect.mount_options());
+    options.extend(own_copies_first.as_deref());
     options.extend(direct_io::mount_option(&system.root, dialect));
     options.extend(noexec::mount_option(&system.root, &node.site));
     let options = options.join(",");

@@ -68,6 +68,11 @@ fn a_founder_makes_the_file_system_once_and_a_second_run_does_nothing() {
             .init_scripts()
             .first()
             .map(|script| format!("update-rc.d {script} disable"));
+        let mount = match dialect.version() {
+            "4." => format!("{MOUNT_COMMAND_V3},mfspreflabels=A"),
+            "3.0." => MOUNT_COMMAND_V3.to_owned(),
+            _ => MOUNT_COMMAND_V1_6.to_owned(),
+        };
         let mut wanted = vec!["chattr +i /mnt/mfs"];
         wanted.extend(disable.as_deref());
         wanted.extend([
@@ -75,11 +80,7 @@ fn a_founder_makes_the_file_system_once_and_a_second_run_does_nothing() {
             "mfsmetalogger start",
             "mfsmaster start",
             &web,
-            if is_new {
-                MOUNT_COMMAND_V3
-            } else {
-                MOUNT_COMMAND_V1_6
-            },
+            &mount,
             "mfssettrashtime -r 86400 /mnt/mfs",
         ]);
         wanted.extend(goal);
