@@ -16,7 +16,6 @@ use serde::{Deserialize, Serialize};
 
 use super::channel::{KeepWaiting, RpcChannel};
 use super::guests::ownership_check::OwnershipReply;
-use crate::services::moosefs::changelog::MergedChanges;
 use crate::services::moosefs::history::{LocalMetadata, MetadataSummary};
 
 /// A request as it is sent. Nodes of other releases read it, so no variant may be renamed.
@@ -92,8 +91,8 @@ fn reply<T: Serialize>(channel: &mut RpcChannel, result: Result<T>) -> Result<()
 fn send_metadata(channel: &mut RpcChannel, metadata: LocalMetadata) -> Result<()> {
     reply(channel, Ok(metadata.summary))?;
     channel.send_stream(metadata.base)?;
-    channel.send_stream(metadata.changes.log.as_slice())?;
-    channel.send_stream(metadata.changes.unlocks.as_slice())?;
+    channel.send_stream(metadata.changes.reader())?;
+    channel.send_stream(metadata.changes.unlocks()?.as_slice())?;
     channel.send_stream(metadata.sessions.as_slice())
 }
 
@@ -170,31 +169,27 @@ pub(crate) struct MetadataDownload<'a> {
     summary: MetadataSummary,
 }
 
-/// Everything that comes with a metadata file.
+/// Everything that comes with a metadata file and its log.
 pub(crate) struct FetchedMetadata {
     pub(crate) summary: MetadataSummary,
-    pub(crate) changes: MergedChanges,
+    /// Lines to append to the log that unlock every chunk that was being written.
+    pub(crate) unlocks: Vec<u8>,
     pub(crate) sessions: Vec<u8>,
 }
 
 impl MetadataDownload<'_> {
-    /// Receives the metadata file, which comes first.
-    pub(crate) fn receive_base(&mut self, file: &mut impl Write) -> Result<()> {
+    /// The first call receives the metadata file, and the second its log.
+    pub(crate) fn receive_file(&mut self, file: &mut impl Write) -> Result<()> {
         self.channel.receive_stream(file)
     }
 
-    /// Receives all that follows the metadata file.
+    /// Receives all that follows those two files.
     pub(crate) fn finish(mut self) -> Result<FetchedMetadata> {
-        let log = self.receive_bytes()?;
         let unlocks = self.receive_bytes()?;
         let sessions = self.receive_bytes()?;
 
         Ok(FetchedMetadata {
-            changes: MergedChanges {
-                log,
-                next_version: self.summary.version,
-                unlocks,
-            },
+            unlocks,
             summary: self.summary,
             sessions,
         })

@@ -1,4 +1,5 @@
-//! Enforces the bound on old change logs and set-aside metadata (`services::moosefs::retention`).
+//! Enforces the bound on old change logs and set-aside metadata (`services::moosefs::retention`),
+//! and keeps the index of the logs current.
 
 use std::time::Duration;
 
@@ -17,7 +18,11 @@ const CLEANUP_INTERVAL: Duration = Duration::from_secs(20);
 /// Runs until the process must exit.
 pub(super) fn run(manager: &FailoverManager) {
     let mut last_error = LastError::default();
+    let mut last_index_error = LastError::default();
     while !manager.node.must_exit() {
+        let indexed = history::update_index(&manager.node.root, &mut lock(&manager.log_index));
+        last_index_error.log_if_new(manager, "change logs", indexed);
+
         std::thread::sleep(CLEANUP_INTERVAL);
         // The error is passed through as a value, so that it is logged once and not at each
         // attempt.

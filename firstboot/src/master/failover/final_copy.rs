@@ -66,13 +66,12 @@ fn fetch_final_metadata(
 
     let incoming = history::create_incoming(root)?;
     let FetchedMetadata {
-        summary,
-        changes,
-        sessions,
+        summary, sessions, ..
     } = metadata_sources::fetch(
         manager,
         (source.id, source.status),
         &incoming.join(METALOGGER_FILE),
+        &incoming.join(FINAL_CHANGE_LOG),
     )?;
     ensure!(
         summary.label.term == own_term,
@@ -80,13 +79,8 @@ fn fetch_final_metadata(
         source.status.name
     );
 
-    for (name, bytes) in [
-        (FINAL_CHANGE_LOG, changes.log),
-        (SESSION_FILES[1], sessions),
-    ] {
-        if !bytes.is_empty() {
-            files::write(&incoming.join(name), bytes, 0o640)?;
-        }
+    if !sessions.is_empty() {
+        files::write(&incoming.join(SESSION_FILES[1]), sessions, 0o640)?;
     }
 
     // All files belong to one history, so a power cut between two renames does no harm.

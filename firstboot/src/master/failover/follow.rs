@@ -1,6 +1,7 @@
 //! When the Master begins a new history, every other node sets its own metadata aside and follows
 //! that history.
 
+use std::io;
 use std::sync::Arc;
 
 use anyhow::{Result, ensure};
@@ -13,7 +14,6 @@ use super::{FailoverManager, health, lock, metadata_sources, quarantine};
 use crate::master::elector::view::ElectorView;
 use crate::master::rpc::FetchedMetadata;
 use crate::notify::{self, Event};
-use crate::services::moosefs::changelog;
 use crate::services::moosefs::history::{self, HistoryLabel, SESSION_FILES};
 use crate::services::moosefs::metadata::METALOGGER_FILE;
 
@@ -41,11 +41,11 @@ pub(super) fn adopt_history_of(
 ) -> Result<()> {
     let root = &system.root;
     let incoming = history::create_incoming(root)?;
+    let base = incoming.join(METALOGGER_FILE);
+    let log = incoming.join("changelog_ml_back.0.mfs");
     let FetchedMetadata {
-        summary,
-        changes,
-        sessions,
-    } = metadata_sources::fetch(manager, (id, peer), &incoming.join(METALOGGER_FILE))?;
+        summary, sessions, ..
+    } = metadata_sources::fetch(manager, (id, peer), &base, &log)?;
     let label = summary.label;
     ensure!(
         label.term > HistoryLabel::read(root)?.term,
@@ -53,13 +53,8 @@ pub(super) fn adopt_history_of(
         peer.name
     );
 
-    for (name, bytes) in [
-        ("changelog_ml_back.0.mfs", changes.log),
-        (SESSION_FILES[1], sessions),
-    ] {
-        if !bytes.is_empty() {
-            files::write(&incoming.join(name), bytes, 0o640)?;
-        }
+    if !sessions.is_empty() {
+        files::write(&incoming.join(SESSION_FILES[1]), sessions, 0o640)?;
     }
 
     prepare_for_history(manager, system, &label)?;
@@ -92,27 +87,25 @@ pub(super) fn lost_changes_file(term: u64) -> String {
 /// Reports the last changes of this former Master that the history `new` lacks.
 fn report_lost_changes(manager: &Arc<FailoverManager>, new: &HistoryLabel) -> Result<()> {
     let root = &manager.node.root;
-    let lost = match history::lost_changes(root, new) {
-        Ok(lost) => lost,
+    let list_into = |list: &mut dyn io::Write| {
+        history::list_lost_changes(root, &mut lock(&manager.log_index), new, list)
+    };
+    let count = match list_into(&mut io::sink()) {
+        Ok(0) => return Ok(()),
+        Ok(count) => count,
         Err(error) => {
             // The logs are set aside all the same.
             log::debug!("lost changes cannot be listed: {error:#}");
             return Ok(());
         }
     };
-    if lost.is_empty() {
-        return Ok(());
-    }
 
     let file = lost_changes_file(new.term);
-    let is_new = files::write_if_changed(&root.path(&file), &lost, 0o600)?;
+    let is_new = !root.try_exists(&file)?;
+    files::write_with(&root.path(&file), 0o600, |list| list_into(list).map(drop))?;
     if is_new {
-        let event = Event::changes_lost(
-            &manager.node.site,
-            &notify::local_node(root),
-            changelog::intact_lines(&lost).count(),
-            &file,
-        );
+        let event =
+            Event::changes_lost(&manager.node.site, &notify::local_node(root), count, &file);
         manager.notify(notify::send_event, event);
     }
     Ok(())

@@ -211,22 +211,29 @@ pub(super) fn lacks_no_change(restored: &MetadataSummary, sources: &[&MetadataSo
         })
 }
 
-/// Fetches a node's metadata; its file is written to `base`.
+/// Fetches a node's metadata; its file is written to `base`, and the later changes to `log`.
 pub(super) fn fetch(
     manager: &FailoverManager,
     from: (MachineId, &PeerStatus),
     base: &Path,
+    log: &Path,
 ) -> Result<FetchedMetadata> {
     call_peer(manager, from, DOWNLOAD_GRACE, |client| {
         let mut download = client.download_metadata()?;
-        files::write_with(base, 0o640, |file| download.receive_base(file))?;
+        for path in [base, log] {
+            files::write_with(path, 0o640, |file| download.receive_file(file))?;
+        }
         download.finish()
     })
 }
 
 /// Like [`fetch`], for this node's own metadata. Its file need not be copied: `base` becomes a hard
 /// link to it.
-pub(super) fn link_own(manager: &FailoverManager, base: &Path) -> Result<FetchedMetadata> {
+pub(super) fn link_own(
+    manager: &FailoverManager,
+    base: &Path,
+    log: &Path,
+) -> Result<FetchedMetadata> {
     let root = &manager.node.root;
     let _metadata_lock = lock(&manager.metadata_lock);
     ensure!(
@@ -240,14 +247,14 @@ pub(super) fn link_own(manager: &FailoverManager, base: &Path) -> Result<Fetched
         base_name,
         changes,
         sessions,
-    } = history::read_local_metadata(root)?;
+    } = history::read_local_metadata(root, &mut lock(&manager.log_index))?;
     // An unpatched metadata server does not sync the file that it saves.
-    file.sync_all()
-        .with_context(|| format!("syncing {base_name}"))?;
+    files::sync_file(&file).with_context(|| format!("syncing {base_name}"))?;
     files::hard_link(&history::data_path(root, base_name), base)?;
+    files::write_from(log, changes.reader(), 0o640)?;
     Ok(FetchedMetadata {
         summary,
-        changes,
+        unlocks: changes.unlocks()?,
         sessions,
     })
 }
@@ -264,7 +271,7 @@ mod tests {
         let summary_of = |base: &str, version: u64, log: &str| {
             let bytes = metadata_file(version);
             let tree = node_with_files(&[(base, &bytes[..]), (log, &b"6: a\n"[..])]);
-            history::read_local_metadata(&tree.root()).unwrap().summary
+            history::tests::summary_of(&tree.root()).unwrap()
         };
         let status = PeerStatus::default();
         let restored = summary_of(METALOGGER_FILE, 9, "changelog_ml.0.mfs");

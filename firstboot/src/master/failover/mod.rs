@@ -56,6 +56,7 @@ use super::{MASTER_LOG, channel, daemon};
 use crate::notify::{self, Event};
 use crate::services::moosefs::daemon::{MfsDaemon, services_were_stopped};
 use crate::services::moosefs::dialect::Dialect;
+use crate::services::moosefs::log_index::LogIndex;
 use crate::services::moosefs::{detect, history, trial, web};
 use crate::state::pause;
 
@@ -80,6 +81,8 @@ struct FailoverManager {
     report: Mutex<FailoverReport>,
     /// Held while the metadata files are read or replaced.
     metadata_lock: Mutex<()>,
+    /// Nothing else is locked while this is held.
+    log_index: Mutex<LogIndex>,
     quorum: Mutex<quorum::QuorumPolicy>,
     /// How far a patched metadata server has its changes synced. No data depends on later ones.
     needed_position: Mutex<MetadataPosition>,
@@ -197,6 +200,7 @@ impl FailoverManager {
             dialect,
             report: report.into(),
             metadata_lock: Mutex::default(),
+            log_index: Mutex::default(),
             quorum: Mutex::default(),
             needed_position: Mutex::default(),
             ownership_lock: Mutex::default(),

@@ -124,7 +124,7 @@ fn read_metadata(manager: &FailoverManager, system: &System) -> Result<LocalMeta
         !history::is_unfinished(&system.root),
         "its metadata is half replaced"
     );
-    history::read_local_metadata(&system.root)
+    history::read_local_metadata(&system.root, &mut lock(&manager.log_index))
 }
 
 #[cfg(test)]

@@ -34,15 +34,15 @@ pub(super) fn stage_metadata(system: &System, bundle: &Bundle) -> Result<()> {
     files::create_dir(&stage, 0o750)?;
     files::set_owner(&stage, account)?;
 
-    let changes = &bundle.changes;
-    let log = [&changes.log[..], &changes.unlocks].concat();
+    let unlocks = bundle.unlocks();
+    let log = [bundle.log, &unlocks].concat();
     for (name, bytes) in [(RUNNING_FILE, bundle.metadata), (LOG, &log)] {
         files::write(&stage.join(name), bytes, 0o640)?;
         files::set_owner(&stage.join(name), account)?;
     }
 
     let logs: &[&str] = if log.is_empty() { &[] } else { &[LOG] };
-    let version = changes.next_version + changelog::intact_lines(&changes.unlocks).count() as u64;
+    let version = bundle.next_version + changelog::intact_lines(&unlocks).count() as u64;
     restore::replay(system, dialect, &stage, logs, version)?.map_err(|why| {
         refused(format!(
             "the bundle's metadata is unusable, so rename that file and try again: {why}"

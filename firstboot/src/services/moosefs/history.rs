@@ -5,11 +5,11 @@
 //! are only ever replaced together: the new files are prepared in [`INCOMING_DIR`], one rename
 //! commits them, and [`finish_replacement`] moves them into place, even after a power cut.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fs::{self, File};
-use std::io::{Read, Seek, SeekFrom};
+use std::io::{BufWriter, Write};
 use std::net::Ipv4Addr;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use anyhow::{Context, Result};
 use cias_election::master::metadata::MetadataPosition;
@@ -17,7 +17,9 @@ use cias_host::files;
 use cias_host::system::Sysroot;
 use serde::{Deserialize, Serialize};
 
-use super::changelog::MergedChanges;
+use super::log_file::last_change_number;
+use super::log_index::{ALL_LOGS, IndexedLog, LogIndex, SERVER_LOGS};
+use super::merged_log::MergedLog;
 use super::metadata::{self, METALOGGER_FILE, RUNNING_FILE, SAVED_FILE};
 use super::{MFS_DATA_DIR, account, changelog, restore};
 
@@ -173,7 +175,7 @@ pub(crate) struct LocalMetadata {
     pub(crate) base: File,
     pub(crate) base_name: &'static str,
     /// The changes made after `base`.
-    pub(crate) changes: MergedChanges,
+    pub(crate) changes: MergedLog,
     /// The client sessions of 1.6.27. Later versions keep them in the metadata.
     pub(crate) sessions: Vec<u8>,
 }
@@ -206,22 +208,20 @@ pub(crate) fn newest_base_file(root: &Sysroot) -> Option<BaseFile> {
 }
 
 /// Reads the metadata that this node has. An error says why nothing can be restored from it.
-pub(crate) fn read_local_metadata(root: &Sysroot) -> Result<LocalMetadata> {
+pub(crate) fn read_local_metadata(root: &Sysroot, index: &mut LogIndex) -> Result<LocalMetadata> {
     let base = newest_base_file(root).with_context(|| {
         format!("{MFS_DATA_DIR} has no complete metadata file with a change in it")
     })?;
-    let is_origin = data_path(root, SAVED_FILE).exists() || data_path(root, RUNNING_FILE).exists();
+    let is_origin = is_origin(root);
 
-    // The last log before the base tells which of its chunks are locked.
-    let logs = read_logs(root, base.version - 1)?;
-    let merge_logs_named = |prefix: &str| {
-        let chosen = logs.iter().filter(|(name, _)| name.starts_with(prefix));
-        changelog::merge_logs(chosen.map(|(_, bytes)| &bytes[..]), base.version)
-    };
-    let changes = match merge_logs_named("changelog") {
+    let mut logs = index.open_logs(root, ALL_LOGS, base.version)?;
+    let changes = match MergedLog::after_base(&logs, base.version) {
         // A founder that lost power before the nodes voted continued from the server's own logs,
         // whatever its metalogger had.
-        Err(_) if is_origin => merge_logs_named("changelog.")?,
+        Err(_) if is_origin => {
+            logs.retain(|log| log.name.starts_with(SERVER_LOGS));
+            MergedLog::after_base(&logs, base.version)?
+        }
         merged => merged?,
     };
 
@@ -232,10 +232,10 @@ pub(crate) fn read_local_metadata(root: &Sysroot) -> Result<LocalMetadata> {
 
     // A file that was restored but never served is also named `metadata.mfs`, but has no server log
     // next to it.
-    let was_served = metadata::list_directory(root, MFS_DATA_DIR)?
-        .iter()
-        .any(|name| name.starts_with("changelog."));
-    let has_current_log = logs.iter().any(|(name, _)| name.starts_with("changelog."));
+    let server_logs = || logs.iter().filter(|log| log.name.starts_with(SERVER_LOGS));
+    let was_served = server_logs().next().is_some();
+    let has_current_log = server_logs()
+        .any(|log| !matches!(log.last_change, Some((last, _)) if last < base.version - 1));
     let mut summary = MetadataSummary {
         label: HistoryLabel::read(root)?,
         version: changes.next_version,
@@ -257,13 +257,35 @@ pub(crate) fn read_local_metadata(root: &Sysroot) -> Result<LocalMetadata> {
     })
 }
 
+/// Whether the metadata server of this node's history ran on this node.
+fn is_origin(root: &Sysroot) -> bool {
+    data_path(root, SAVED_FILE).exists() || data_path(root, RUNNING_FILE).exists()
+}
+
 /// The time of the latest change below `version` with which one of the `logs` ends.
-fn last_change_time(logs: &[(String, Vec<u8>)], version: u64) -> Option<u64> {
-    logs.iter()
-        .filter_map(|(_, bytes)| changelog::intact_lines(bytes).next_back())
-        .filter(|(number, _)| *number < version)
-        .filter_map(|(_, line)| changelog::change_time(line))
-        .max()
+fn last_change_time(logs: &[IndexedLog], version: u64) -> Option<u64> {
+    let ends = logs.iter().filter_map(|log| log.last_change.as_ref());
+    let (_, line) = ends.filter(|(number, _)| *number < version).max()?;
+    changelog::change_time(line)
+}
+
+/// Parses what has been added to the logs, so that a takeover finds little left to parse.
+pub(crate) fn update_index(root: &Sysroot, index: &mut LogIndex) -> Result<()> {
+    if let Some(base) = newest_base_file(root) {
+        index.open_logs(root, ALL_LOGS, base.version)?;
+    }
+    Ok(())
+}
+
+/// The changes numbered `first` and higher, up to the first gap, for a copy that follows them.
+pub(crate) fn changes_from(root: &Sysroot, index: &mut LogIndex, first: u64) -> Result<MergedLog> {
+    // After a power cut the server continues its own logs, whatever its metalogger has.
+    let prefix = if is_origin(root) {
+        SERVER_LOGS
+    } else {
+        ALL_LOGS
+    };
+    MergedLog::after_base(&index.open_logs(root, prefix, first)?, first)
 }
 
 /// The size in bytes of this node's largest metadata file.
@@ -291,7 +313,7 @@ pub(crate) fn history_files(root: &Sysroot) -> Result<Vec<String>> {
 /// Flushes the files of this node's history to disk.
 pub(crate) fn sync_files(root: &Sysroot) -> Result<()> {
     for name in history_files(root)? {
-        let synced = File::open(data_path(root, &name)).and_then(|file| file.sync_all());
+        let synced = File::open(data_path(root, &name)).and_then(|file| files::sync_file(&file));
         synced.with_context(|| format!("syncing {MFS_DATA_DIR}/{name}"))?;
     }
     Ok(())
@@ -310,83 +332,45 @@ pub(crate) fn mark_log_complete(root: &Sysroot) -> Result<()> {
     )
 }
 
-/// The names and contents of the logs that may have changes numbered `from` or higher.
-fn read_logs(root: &Sysroot, from: u64) -> Result<Vec<(String, Vec<u8>)>> {
-    let mut logs = Vec::new();
-    for name in metadata::list_directory(root, MFS_DATA_DIR)? {
-        let path = data_path(root, &name);
-        let is_log =
-            name.starts_with("changelog") && path.extension().is_some_and(|end| end == "mfs");
-        let may_be_relevant = is_log && last_change_number(&path).is_none_or(|last| last >= from);
-        if may_be_relevant && let Some(bytes) = metadata::none_if_missing(&name, fs::read(path))? {
-            logs.push((name, bytes));
-        }
-    }
-    Ok(logs)
-}
-
-/// The number of the last change in a log. Reads only the end of the file.
-pub(super) fn last_change_number(path: &Path) -> Option<u64> {
-    const TAIL_BYTES: u64 = 4096;
-
-    let mut file = File::open(path).ok()?;
-    let start = file.metadata().ok()?.len().saturating_sub(TAIL_BYTES);
-    file.seek(SeekFrom::Start(start)).ok()?;
-    let mut tail = Vec::new();
-    file.read_to_end(&mut tail).ok()?;
-
-    // The tail may begin in the middle of a line.
-    let first_line = if start == 0 {
-        0
-    } else {
-        tail.iter().position(|byte| *byte == b'\n')? + 1
-    };
-    let (number, _) = changelog::intact_lines(&tail[first_line..]).next_back()?;
-    Some(number)
-}
-
 /// The version that this node's metadata server has reached, or `None` if its current log is empty.
 pub(crate) fn server_version(root: &Sysroot) -> Option<u64> {
     last_change_number(&data_path(root, "changelog.0.mfs")).map(|last| last + 1)
 }
 
-/// The changes numbered `from` or higher in the logs whose names begin with `prefix`, in order and
-/// without duplicates. There may be gaps, because old logs are deleted.
-pub(super) fn changes_from(root: &Sysroot, from: u64, prefix: &str) -> Result<Vec<u8>> {
-    let logs = read_logs(root, from)?;
-    let chosen = logs.iter().filter(|(name, _)| name.starts_with(prefix));
-
-    let mut lines = BTreeMap::new();
-    for (number, line) in chosen
-        .flat_map(|(_, bytes)| changelog::intact_lines(bytes))
-        .filter(|(number, _)| *number >= from)
-    {
-        lines.entry(number).or_insert(line);
-    }
-    Ok(lines.into_values().flatten().copied().collect())
-}
-
-/// The user-visible changes that this node has and the history `new` lacks.
-pub(crate) fn lost_changes(root: &Sysroot, new: &HistoryLabel) -> Result<Vec<u8>> {
+/// Writes the user-visible changes that this node has and the history `new` lacks to `list`, and
+/// returns their count.
+pub(crate) fn list_lost_changes(
+    root: &Sysroot,
+    index: &mut LogIndex,
+    new: &HistoryLabel,
+    list: impl Write,
+) -> Result<usize> {
     let own_term = HistoryLabel::read(root)?.term;
     let Some(branch_point) = new
         .ancestors
         .iter()
         .find(|branch_point| branch_point.history == own_term)
     else {
-        return Ok(Vec::new());
+        return Ok(0);
     };
 
-    // Read only the server's logs: a metalogger that missed the takeover may have appended changes
+    // Use only the server's logs: a metalogger that missed the takeover may have appended changes
     // of the new history to those of the old one.
-    let log = changes_from(root, branch_point.version, "changelog.")?;
-    let lines = changelog::intact_lines(&log).map(|(_, line)| line);
+    let mut logs = index.open_logs(root, ALL_LOGS, branch_point.version)?;
+    logs.retain(|log| log.name.starts_with(SERVER_LOGS));
+    let mut lines = MergedLog::across_gaps(&logs, branch_point.version)?.lines();
     let probes = super::write_probe::recorded_inodes(root);
-    Ok(lines
-        .filter(|line| changelog::is_user_change(line) && !changelog::is_write_to(line, &probes))
-        .flatten()
-        .copied()
-        .collect())
+
+    let mut list = BufWriter::new(list);
+    let mut count = 0;
+    while let Some(line) = lines.next_line()? {
+        if changelog::is_user_change(line) && !changelog::is_write_to(line, &probes) {
+            list.write_all(line)?;
+            count += 1;
+        }
+    }
+    list.flush()?;
+    Ok(count)
 }
 
 /// Creates an empty [`INCOMING_DIR`], discarding any earlier one.

@@ -28,7 +28,9 @@ pub mod history;
 #[cfg(test)]
 mod known_settings;
 mod locality;
-pub(crate) mod log_tail;
+pub(crate) mod log_file;
+pub(crate) mod log_index;
+pub(crate) mod merged_log;
 pub mod metadata;
 pub mod mount_point;
 pub(crate) mod noexec;

@@ -7,7 +7,8 @@
 //! but the end that a power cut has torn.
 
 use std::fs;
-use std::io::{Read, Seek, SeekFrom};
+use std::io::{self, Read, Seek, SeekFrom};
+use std::ops::Range;
 use std::path::Path;
 use std::time::Duration;
 
@@ -19,7 +20,9 @@ use cias_host::system::{Sysroot, System};
 
 use super::changelog::change_number;
 use super::dialect::Dialect;
+use super::log_file::{LineReader, LogSlice};
 use super::metadata::{self, file_version};
+use super::trial::CURRENT_LOG;
 use super::{MFS_DATA_DIR, MFS_USER};
 
 const STAGING_DIR: &str = "/var/lib/mfs/restore";
@@ -31,14 +34,14 @@ const TORN_LOG: &str = "/var/lib/mfs/torn-changelog";
 const RESTORE_TIMEOUT: Duration = Duration::from_mins(30);
 
 /// A change log, split where its base file ends.
-#[derive(Clone, Debug, PartialEq, Eq)]
-struct SplitLog<'a> {
-    /// The log without a truncated last line.
-    complete_lines: &'a [u8],
-    /// The part of `complete_lines` with the changes that the base file lacks.
-    after_base: &'a [u8],
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct SplitLog {
+    /// The bytes with the changes that the base file lacks. They end with the last complete line.
+    after_base: Range<u64>,
     /// The number of the last change.
     last_change: Option<u64>,
+    /// Lines follow behind a hole.
+    has_hole: bool,
 }
 
 /// Splits a log for a base file of version `base`.
@@ -46,29 +49,61 @@ struct SplitLog<'a> {
 /// A last line without a newline was truncated by a power failure, and no dialect accepts a log
 /// with one. Changes that the base already has are skipped, because with `-f` 1.6.27 applies
 /// nothing after such a change.
-fn split_log(bytes: &[u8], base: u64) -> SplitLog<'_> {
-    let last_newline = bytes.iter().rposition(|byte| *byte == b'\n');
-    let complete_lines = &bytes[..last_newline.map_or(0, |index| index + 1)];
-    let lines = || complete_lines.split_inclusive(|byte| *byte == b'\n');
+///
+/// A power cut can also leave a hole of zeros in the log that `is_current`, with later blocks behind
+/// it. No sync has covered the hole, so nothing from there on was confirmed. Older logs were synced
+/// whole.
+fn split_log(log: impl Read, base: u64, is_current: bool) -> io::Result<SplitLog> {
+    let mut split = SplitLog::default();
+    let mut is_past_zeros = false;
+    let mut lines = LineReader::new(log);
+    while let Some(line) = lines.next_line()? {
+        is_past_zeros |= is_current && line.contains(&0);
+        if !line.ends_with(b"\n") {
+            continue;
+        }
+        if is_past_zeros {
+            split.has_hole = true;
+            break;
+        }
 
-    // A line without a number is kept: the tool decides about it.
-    let already_in_base =
-        lines().take_while(|line| change_number(line).is_some_and(|number| number < base));
-    let after_base = &complete_lines[already_in_base.map(<[u8]>::len).sum()..];
-    SplitLog {
-        complete_lines,
-        after_base,
-        last_change: lines().next_back().and_then(change_number),
+        // A line without a number is kept: the tool decides about it.
+        split.last_change = change_number(line);
+        let is_in_base = split.last_change.is_some_and(|number| number < base);
+        if is_in_base && split.after_base.is_empty() {
+            split.after_base.start = lines.consumed;
+        }
+        split.after_base.end = lines.consumed;
     }
+    Ok(split)
 }
 
-/// A power cut can leave a hole of zeros in the current log, with later blocks behind it. No sync
-/// has covered the hole, so nothing from there on was confirmed. Older logs were synced whole.
-fn without_unsynced_end<'a>(name: &str, bytes: &'a [u8]) -> &'a [u8] {
-    match bytes.iter().position(|byte| *byte == 0) {
-        Some(hole) if name == "changelog.0.mfs" => &bytes[..hole],
-        _ => bytes,
+/// Cuts the torn end off the server's log `name`. Returns its changes that a file of version `base`
+/// lacks, and the number of the last one.
+fn repair_log(root: &Sysroot, name: &str, base: u64) -> Result<(LogSlice, Option<u64>)> {
+    let shown = format!("{MFS_DATA_DIR}/{name}");
+    let path = root.path(&shown);
+    let log = LogSlice::of(open(&path)?)?;
+    let is_current = name == CURRENT_LOG;
+    if !is_current && log.last_change().is_some_and(|(last, _)| last < base) {
+        return Ok((log.at(0..0), None));
     }
+
+    let split =
+        split_log(log.clone(), base, is_current).with_context(|| format!("reading {shown}"))?;
+    if split.has_hole {
+        log::warn!("MooseFS: {shown} has a hole, and is kept as {TORN_LOG}");
+        files::write_from(&root.path(TORN_LOG), log.clone(), 0o640)?;
+    }
+    let torn_bytes = log.len() - split.after_base.end;
+    if torn_bytes > 0 {
+        log::info!(
+            "MooseFS: the last {torn_bytes} bytes of {shown} are no whole line and are left out"
+        );
+        // Otherwise the next change would be appended to the truncated line.
+        files::truncate(&path, split.after_base.end)?;
+    }
+    Ok((log.at(split.after_base), split.last_change))
 }
 
 /// Those of `names` that are the metadata server's own logs.
@@ -115,30 +150,12 @@ pub(crate) fn restore_after_crash(
     let mut staged_logs = Vec::new();
     let mut final_version = base;
     for name in server_log_names(&names) {
-        let bytes =
-            fs::read(data_path(name)).with_context(|| format!("reading {MFS_DATA_DIR}/{name}"))?;
-        let synced = without_unsynced_end(name, &bytes);
-        if bytes[synced.len()..].contains(&b'\n') {
-            log::warn!("MooseFS: {MFS_DATA_DIR}/{name} has a hole, and is kept as {TORN_LOG}");
-            files::write(&root.path(TORN_LOG), &bytes, 0o640)?;
-        }
-        let log = split_log(synced, base);
-        final_version = final_version.max(log.last_change.map_or(0, |last| last + 1));
-
-        if log.complete_lines.len() < bytes.len() {
-            log::info!(
-                "MooseFS: the last {} bytes of {MFS_DATA_DIR}/{name} are no whole line and are \
-                 left out",
-                bytes.len() - log.complete_lines.len()
-            );
-            // Otherwise the next change would be appended to the truncated line.
-            files::rewrite(&data_path(name), log.complete_lines)?;
-        }
-
-        if !log.after_base.is_empty() {
+        let (after_base, last_change) = repair_log(root, name, base)?;
+        final_version = final_version.max(last_change.map_or(0, |last| last + 1));
+        if !after_base.bytes.is_empty() {
             staged_logs.push(name);
             let copy = stage.join(name);
-            files::write(&copy, log.after_base, 0o640)?;
+            files::write_from(&copy, after_base, 0o640)?;
             files::set_owner(&copy, account)?;
         }
     }
@@ -172,11 +189,8 @@ pub(crate) fn replay(
 ) -> Result<Result<(), String>> {
     let restored = stage.join(metadata::SAVED_FILE);
     if logs.is_empty() {
-        let mut from = open(&stage.join(metadata::RUNNING_FILE))?;
-        files::write_with(&restored, 0o640, |to| {
-            std::io::copy(&mut from, to).context("copying it")?;
-            Ok(())
-        })?;
+        let from = open(&stage.join(metadata::RUNNING_FILE))?;
+        files::write_from(&restored, from, 0o640)?;
     } else {
         let output = run_restore_tool(system, dialect, stage, logs)?;
         if output.code != 0 || !restored.exists() {
@@ -185,8 +199,7 @@ pub(crate) fn replay(
     }
 
     let mut file = open(&restored)?;
-    file.sync_all()
-        .with_context(|| format!("syncing {}", restored.display()))?;
+    files::sync_file(&file).with_context(|| format!("syncing {}", restored.display()))?;
 
     let found = match complete_file_version(&mut file) {
         Ok(found) if found == wanted => return Ok(Ok(())),
@@ -407,6 +420,18 @@ mod tests {
     }
 
     #[test]
+    fn zeros_at_the_end_of_the_current_log_cost_no_change() {
+        for zeros in [1, 4096, 600_000] {
+            let log = "5: 1|A\n6: 1|B\n".to_owned() + &"\0".repeat(zeros);
+            let tree = crashed_node(&[("changelog.0.mfs", &log)]);
+            restore_with_fake_tool(&tree, &V4, 7).0.unwrap();
+            let kept = tree.root().read_text("/var/lib/mfs/changelog.0.mfs");
+            assert_eq!(kept.unwrap(), "5: 1|A\n6: 1|B\n");
+            assert!(!tree.root().exists(TORN_LOG));
+        }
+    }
+
+    #[test]
     fn without_a_later_change_the_file_itself_is_the_result() {
         for dialect in ALL_DIALECTS {
             for files in [
@@ -465,15 +490,11 @@ mod tests {
             ),
             ("0: 1|A\n4: 1|A\n", "0: 1|A\n4: 1|A\n", "", Some(4)),
         ] {
-            let whole = whole.as_bytes();
-            let rest = rest.as_bytes();
+            let split = split_log(text.as_bytes(), 5, true).unwrap();
+            let wanted = (whole.len() - rest.len()) as u64..whole.len() as u64;
             assert_eq!(
-                split_log(text.as_bytes(), 5),
-                SplitLog {
-                    complete_lines: whole,
-                    after_base: rest,
-                    last_change: last
-                },
+                (split.after_base, split.last_change),
+                (wanted, last),
                 "{text:?}"
             );
         }

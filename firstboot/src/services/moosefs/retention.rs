@@ -7,11 +7,12 @@ use anyhow::Result;
 use cias_host::files;
 use cias_host::system::Sysroot;
 
-use super::history::{self, SET_ASIDE_PREFIX, last_change_number};
+use super::history::{self, SET_ASIDE_PREFIX};
+use super::log_file::last_change_number;
 use super::metadata::{self, METALOGGER_FILE, RUNNING_FILE, SAVED_FILE};
 use super::{MFS_DATA_DIR, restore};
 
-/// How many hourly logs the server and the metalogger each keep in addition to the current one. The
+/// How many earlier logs the server and the metalogger each keep in addition to the current one. The
 /// metalogger of every dialect refuses fewer.
 pub(crate) const BACK_LOGS: u32 = 5;
 

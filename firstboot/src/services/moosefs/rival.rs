@@ -16,6 +16,8 @@ use serde::{Deserialize, Serialize};
 use super::config_file::ConfigFile;
 pub(crate) use super::history::HistoryFork;
 use super::history::{self, HistoryLabel};
+use super::log_index::{ALL_LOGS, LogIndex};
+use super::merged_log::MergedLog;
 use super::parse::normalized_lines;
 use super::{MFS_DATA_DIR, changelog, metadata};
 
@@ -54,10 +56,14 @@ impl ChunkQuarantine {
                 continue;
             }
 
-            if own_term > fork.branch_point.history || has_written_after(root, fork)? {
+            let mut rival_since = first_rival_write(root, fork)?;
+            if own_term > fork.branch_point.history {
+                rival_since.get_or_insert(fork.time);
+            }
+            if let Some(time) = rival_since {
                 return Ok(Some(Self {
                     term: new.term,
-                    since: fork.time.saturating_sub(CLOCK_MARGIN_SECONDS),
+                    since: time.min(fork.time).saturating_sub(CLOCK_MARGIN_SECONDS),
                 }));
             }
         }
@@ -147,26 +153,29 @@ impl ChunkQuarantine {
     }
 }
 
-/// Whether this node's logs show writes after the `fork` that outlast the grace period.
+/// The earliest time of the writes after the `fork` that this node's logs show outside the grace
+/// period. It lies before the fork if the clock was set back.
 ///
 /// That period begins with the last change that both histories have. On a quiet site, the first
 /// change after it may come long after the split, and be the only one.
-fn has_written_after(root: &Sysroot, fork: &HistoryFork) -> Result<bool> {
+fn first_rival_write(root: &Sysroot, fork: &HistoryFork) -> Result<Option<u64>> {
     let version = fork.branch_point.version;
-    let later = history::changes_from(root, version, "changelog")?;
-    let Some((first_number, _)) = changelog::intact_lines(&later).next() else {
-        return Ok(false);
-    };
-    if first_number > version {
-        // The first of these changes have been rotated away, so this history has gone on for hours.
-        return Ok(true);
-    }
+    let logs = LogIndex::default().open_logs(root, ALL_LOGS, version)?;
+    let later = MergedLog::across_gaps(&logs, version)?;
 
-    let mut writes =
-        changelog::intact_lines(&later).filter(|(_, line)| changelog::is_chunk_write(line));
-    Ok(writes.any(|(_, line)| {
-        changelog::change_time(line).is_some_and(|time| time > fork.time + WRITE_GRACE_SECONDS)
-    }))
+    // If the first of these changes have been rotated away, this history has gone on for several logs.
+    let is_rotated_away = later.first_number().is_some_and(|first| first > version);
+    let mut earliest = is_rotated_away.then_some(fork.time);
+    let mut lines = later.lines();
+    while let Some(line) = lines.next_line()? {
+        if changelog::is_chunk_write(line)
+            && let Some(time) = changelog::change_time(line)
+            && time.abs_diff(fork.time) > WRITE_GRACE_SECONDS
+        {
+            earliest = Some(earliest.map_or(time, |earliest| earliest.min(time)));
+        }
+    }
+    Ok(earliest)
 }
 
 /// The data disks of this node's chunkserver.

@@ -6,7 +6,7 @@
 //! power cut, [`undo`] brings the old ones back.
 
 use std::fs::File;
-use std::io::{Read, Seek, SeekFrom};
+use std::os::unix::fs::MetadataExt;
 
 use anyhow::{Context, Result};
 use cias_host::files;
@@ -14,38 +14,59 @@ use cias_host::system::Sysroot;
 
 pub(crate) use super::history::is_trial_open;
 use super::history::{self, HistoryLabel, INCOMING_DIR, TRIAL_MARKER, UNDO_MARKER, data_path};
+use super::log_file::{LineReader, LogSlice};
 use super::metadata::{self, METALOGGER_FILE, RUNNING_FILE};
 use super::{MFS_DATA_DIR, changelog};
 
 /// The metadata server's current change log.
-const CURRENT_LOG: &str = "changelog.0.mfs";
+pub(crate) const CURRENT_LOG: &str = "changelog.0.mfs";
 
-/// Replaces this node's metadata with [`METALOGGER_FILE`] from [`INCOMING_DIR`] and the changes in
-/// `log`, laid out as a killed server would have left them. Neither metalogger nor metadata server
-/// may be running.
-pub(crate) fn begin(root: &Sysroot, label: &HistoryLabel, log: &[u8]) -> Result<()> {
+/// The log with which a trial has begun.
+pub(crate) struct TrialLog {
+    file: File,
+    length: u64,
+}
+
+/// Replaces this node's metadata with [`METALOGGER_FILE`] and [`CURRENT_LOG`] from
+/// [`INCOMING_DIR`], laid out as a killed server would have left them. Neither metalogger nor
+/// metadata server may be running.
+pub(crate) fn begin(root: &Sysroot, label: &HistoryLabel) -> Result<TrialLog> {
     let incoming = root.path(INCOMING_DIR);
+    let file = File::open(incoming.join(CURRENT_LOG)).context("opening the fetched log")?;
+    let length = file.metadata()?.len();
+
     files::hard_link(
         &incoming.join(METALOGGER_FILE),
         &incoming.join(RUNNING_FILE),
     )?;
-    files::write(&incoming.join(CURRENT_LOG), log, 0o640)?;
     files::write(&incoming.join(TRIAL_MARKER), label.term.to_string(), 0o644)?;
-    history::replace_with_incoming(root, label)
+    history::replace_with_incoming(root, label)?;
+    Ok(TrialLog { file, length })
 }
 
-/// The number of the first change that the server has appended to a log of `length` bytes. That
-/// number equals the version that the server has loaded.
-pub(crate) fn first_own_change(root: &Sysroot, length: usize) -> Option<u64> {
-    const LONGEST_LINE: u64 = 1 << 16;
+impl TrialLog {
+    /// The number of the first change that the server has logged. That number equals the version
+    /// that the server has loaded.
+    pub(crate) fn first_own_change(&self, root: &Sysroot) -> Option<u64> {
+        // The server may rotate a long log at once. The new one is opened first, because the old one
+        // is final by then.
+        let current = File::open(data_path(root, CURRENT_LOG)).ok();
+        if let Some(number) = first_change(self.file.try_clone().ok()?, self.length) {
+            return Some(number);
+        }
 
-    let mut log = File::open(data_path(root, CURRENT_LOG)).ok()?;
-    log.seek(SeekFrom::Start(length as u64)).ok()?;
-    let mut added = Vec::new();
-    log.take(LONGEST_LINE).read_to_end(&mut added).ok()?;
-    changelog::intact_lines(&added)
-        .next()
-        .map(|(number, _)| number)
+        let current = current?;
+        if current.metadata().ok()?.ino() == self.file.metadata().ok()?.ino() {
+            return None;
+        }
+        first_change(current, 0)
+    }
+}
+
+fn first_change(file: File, offset: u64) -> Option<u64> {
+    let log = LogSlice::of(file).ok()?;
+    let mut lines = LineReader::new(log.at(offset.min(log.len())..log.len()));
+    changelog::intact_number(lines.next_line().ok()??)
 }
 
 /// Commits the new history.
@@ -89,52 +110,57 @@ mod tests {
     use cias_host::testing::cluster::put;
 
     use super::*;
-    use crate::services::moosefs::history::tests::{metadata_file, node_with_files};
+    use crate::services::moosefs::history::tests::{metadata_file, node_with_files, summary_of};
 
     const OLD_FILES: [&str; 2] = ["changelog_ml.0.mfs", METALOGGER_FILE];
 
     /// A node of the first history, whose files were replaced on trial in term 2.
-    fn node_on_trial() -> Tree {
+    fn node_on_trial() -> (Tree, TrialLog) {
         let tree = node_with_files(&[
             (OLD_FILES[0], b"5: old\n"),
             (METALOGGER_FILE, &metadata_file(5)),
         ]);
         let root = tree.root();
-        put(
-            &history::create_incoming(&root)
-                .unwrap()
-                .join(METALOGGER_FILE),
-            metadata_file(7),
-        );
-        begin(
-            &root,
-            &HistoryLabel::read(&root).unwrap().followed_by(2, 8),
-            b"7: new\n",
-        )
-        .unwrap();
-        tree
+        let incoming = history::create_incoming(&root).unwrap();
+        put(&incoming.join(METALOGGER_FILE), metadata_file(7));
+        put(&incoming.join(CURRENT_LOG), "7: new\n");
+        let log = begin(&root, &HistoryLabel::read(&root).unwrap().followed_by(2, 8));
+        (tree, log.unwrap())
+    }
+
+    #[test]
+    fn the_first_own_change_is_found_on_either_side_of_a_rotation() {
+        for (before, after) in [("8: own\n", "9: own\n"), ("", "8: own\n")] {
+            let (tree, log) = node_on_trial();
+            let root = tree.root();
+            let current = data_path(&root, CURRENT_LOG);
+            files::overwrite(&current, 7, before.as_bytes()).unwrap();
+            files::rename(&current, &data_path(&root, "changelog.1.mfs")).unwrap();
+            put(&current, after);
+            assert_eq!(log.first_own_change(&root), Some(8), "{before:?}");
+        }
     }
 
     #[test]
     fn a_confirmed_history_is_not_undone() {
-        let tree = node_on_trial();
+        let (tree, log) = node_on_trial();
         let root = tree.root();
         assert!(history::is_unfinished(&root));
-        assert_eq!(first_own_change(&root, 7), None);
-        put(&data_path(&root, CURRENT_LOG), "7: new\n8: own\n9: own\n");
-        assert_eq!(first_own_change(&root, 7), Some(8));
+        assert_eq!(log.first_own_change(&root), None);
+        files::overwrite(&data_path(&root, CURRENT_LOG), 7, b"8: own\n9: own\n").unwrap();
+        assert_eq!(log.first_own_change(&root), Some(8));
 
         confirm(&root).unwrap();
         undo(&root).unwrap();
         assert!(!history::is_unfinished(&root));
-        let summary = history::read_local_metadata(&root).unwrap().summary;
+        let summary = summary_of(&root).unwrap();
         assert_eq!((summary.label.term, summary.version), (2, 10));
     }
 
     #[test]
     fn an_interrupted_undo_still_brings_back_the_old_files() {
         for steps_done in 0..4 {
-            let tree = node_on_trial();
+            let (tree, _) = node_on_trial();
             let root = tree.root();
             if steps_done >= 1 {
                 files::remove(&data_path(&root, METALOGGER_FILE)).unwrap();
@@ -159,7 +185,7 @@ mod tests {
 
             undo(&root).unwrap();
             assert_eq!(root.list_dir(MFS_DATA_DIR), OLD_FILES, "{steps_done}");
-            let summary = history::read_local_metadata(&root).unwrap().summary;
+            let summary = summary_of(&root).unwrap();
             assert_eq!(
                 (summary.label.term, summary.version),
                 (1, 6),

@@ -6,6 +6,7 @@
 
 use std::fs::File;
 use std::io::{Read, Seek, Write};
+use std::ops::Range;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
@@ -17,15 +18,22 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use super::settings::{SealedSettings, SiteSettings};
-use crate::services::moosefs::changelog::{self, MergedChanges};
+use crate::services::moosefs::changelog::{self, OpenLocks};
 use crate::services::moosefs::history::{self, HistoryLabel};
-use crate::services::moosefs::log_tail;
+use crate::services::moosefs::log_index::LogIndex;
 
 const SIGNATURE: &[u8] = b"cias bundle 1 ";
 
 /// A bundle grows by this many zeros at a time. A write into them needs no journal transaction,
 /// which on ext3 would wait for the chunkserver's data.
 const GROWTH_BYTES: usize = 256 << 10;
+
+/// The most that is held in memory and synced at a time, when a disk has fallen behind.
+const MAX_APPEND_BYTES: u64 = 1 << 20;
+
+/// A bundle whose log exceeds both this and its metadata is renewed once there is newer metadata.
+/// `cias recover` holds a whole bundle in memory.
+const MAX_LOG_BYTES: u64 = 16 << 20;
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct BundleHeader {
@@ -49,7 +57,10 @@ pub(crate) struct Bundle<'a> {
     pub(crate) header: BundleHeader,
     pub(crate) settings: SealedSettings,
     pub(crate) metadata: &'a [u8],
-    pub(crate) changes: MergedChanges,
+    /// The changes after `metadata`, without a gap.
+    pub(crate) log: &'a [u8],
+    /// The version of the metadata after `log`.
+    pub(crate) next_version: u64,
 }
 
 impl<'a> Bundle<'a> {
@@ -74,18 +85,34 @@ impl<'a> Bundle<'a> {
             .context("its checksum is wrong")?;
 
         // No sync has covered anything behind a hole.
-        let log = log.split(|byte| *byte == 0).next().unwrap_or_default();
+        let mut next_version = header.metadata_version;
+        let mut log_bytes = 0;
+        for line in log.split_inclusive(|byte| *byte == b'\n') {
+            if changelog::intact_number(line) != Some(next_version) {
+                break;
+            }
+            next_version += 1;
+            log_bytes += line.len();
+        }
         Ok(Self {
             settings: serde_json::from_slice(settings)?,
             metadata,
-            changes: changelog::merge_logs([log], header.metadata_version)?,
+            log: &log[..log_bytes],
+            next_version,
             header,
         })
     }
 
+    /// Lines to append to the log that unlock every chunk that was being written.
+    pub(crate) fn unlocks(&self) -> Vec<u8> {
+        let mut locks = OpenLocks::default();
+        locks.add_earlier(self.log);
+        locks.unlock_lines(self.next_version)
+    }
+
     /// The Unix time up to which the bundle is known to have the changes of the metadata.
     pub(crate) fn metadata_at(&self) -> u64 {
-        let last = changelog::intact_lines(&self.changes.log).next_back();
+        let last = changelog::intact_lines(self.log).next_back();
         let changed_at = last.and_then(|(_, line)| changelog::change_time(line));
         changed_at.unwrap_or_default().max(self.header.written_at)
     }
@@ -95,7 +122,8 @@ impl<'a> Bundle<'a> {
 pub(crate) struct BundleWriter {
     path: PathBuf,
     inode: u64,
-    log_end: u64,
+    log: Range<u64>,
+    index: LogIndex,
     pub(super) header: BundleHeader,
     /// The first change that the bundle lacks.
     pub(super) next_version: u64,
@@ -112,7 +140,8 @@ impl BundleWriter {
     ) -> Result<Self> {
         let term = settled_term(root)?;
         let mut base = history::newest_base_file(root).context("this node has no metadata")?;
-        let changes = log_tail::changes_from(root, base.version)?;
+        let mut index = LogIndex::default();
+        let changes = history::changes_from(root, &mut index, base.version)?;
         ensure!(settled_term(root)? == term, REPLACED);
 
         let header = BundleHeader {
@@ -137,17 +166,20 @@ impl BundleWriter {
         std::io::copy(&mut start().chain(&base.file), &mut hasher)
             .context("reading the metadata")?;
         base.file.rewind()?;
+        let mut log_bytes = 0;
         files::write_with(path, 0o600, |file| {
             std::io::copy(&mut start().chain(&base.file), file)?;
             file.write_all(&hasher.finalize())?;
-            Ok(file.write_all(&changes.log)?)
+            log_bytes = std::io::copy(&mut changes.reader(), file)?;
+            Ok(())
         })?;
 
         let written = std::fs::metadata(path)?;
         Ok(Self {
             path: path.to_owned(),
             inode: written.ino(),
-            log_end: written.len(),
+            log: written.len() - log_bytes..written.len(),
+            index,
             header,
             next_version: changes.next_version,
         })
@@ -156,11 +188,11 @@ impl BundleWriter {
     /// Adds and syncs the changes that this node has got since. Returns false if only a new bundle
     /// can have them.
     pub(super) fn add_changes(&mut self, root: &Sysroot) -> Result<bool> {
-        let changes = log_tail::changes_from(root, self.next_version)?;
+        let changes = history::changes_from(root, &mut self.index, self.next_version)?;
         if settled_term(root)? != self.header.term {
             return Ok(false);
         }
-        if changes.log.is_empty() {
+        if changes.next_version == self.next_version {
             // After a gap in its logs, a metalogger fetches a new metadata file.
             let base = history::newest_base_file(root);
             return Ok(base.is_none_or(|base| base.version <= self.next_version));
@@ -170,16 +202,34 @@ impl BundleWriter {
         let Some(file) = file.filter(|file| file.ino() == self.inode) else {
             return Ok(false);
         };
-        let mut bytes = changes.log;
-        let log_end = self.log_end + bytes.len() as u64;
-        if log_end > file.len() {
-            bytes.resize(bytes.len() + GROWTH_BYTES, 0);
-        }
-        files::overwrite(&self.path, self.log_end, &bytes)?;
-
-        self.log_end = log_end;
+        self.append(changes.reader(), file.len())?;
         self.next_version = changes.next_version;
         Ok(true)
+    }
+
+    fn append(&mut self, mut changes: impl Read, mut file_length: u64) -> Result<()> {
+        loop {
+            let mut bytes = Vec::new();
+            let mut part = changes.by_ref().take(MAX_APPEND_BYTES);
+            if part.read_to_end(&mut bytes)? == 0 {
+                return Ok(());
+            }
+
+            let log_end = self.log.end + bytes.len() as u64;
+            if log_end > file_length {
+                bytes.resize(bytes.len() + GROWTH_BYTES, 0);
+                file_length = self.log.end + bytes.len() as u64;
+            }
+            files::overwrite(&self.path, self.log.end, &bytes)?;
+            self.log.end = log_end;
+        }
+    }
+
+    /// Whether a new bundle would be much smaller.
+    pub(super) fn has_long_log(&self, root: &Sysroot) -> bool {
+        self.log.end - self.log.start > MAX_LOG_BYTES.max(self.header.metadata_bytes)
+            && history::newest_base_file(root)
+                .is_some_and(|base| base.version > self.header.metadata_version)
     }
 }
 

@@ -236,9 +236,11 @@ struct CurrentBundle {
 }
 
 impl CurrentBundle {
-    fn is_outdated(&self, fingerprint: [u8; 32]) -> bool {
+    fn is_outdated(&self, root: &Sysroot, fingerprint: [u8; 32]) -> bool {
         let is_small = self.writer.header.metadata_bytes <= SMALL_METADATA_BYTES;
-        clock::monotonic() >= self.expires_at || (is_small && fingerprint != self.fingerprint)
+        clock::monotonic() >= self.expires_at
+            || (is_small && fingerprint != self.fingerprint)
+            || self.writer.has_long_log(root)
     }
 }
 
@@ -306,7 +308,7 @@ impl CopyWorker {
             && self
                 .current
                 .as_ref()
-                .is_none_or(|current| current.is_outdated(fingerprint))
+                .is_none_or(|current| current.is_outdated(&self.root, fingerprint))
         {
             let settings = SiteSettings::read(&self.root)?;
             self.current = Some(CurrentBundle {

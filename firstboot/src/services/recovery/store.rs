@@ -38,7 +38,7 @@ impl FoundBundle {
         let bundle = Bundle::parse(&bytes).with_context(|| path.to_owned())?;
         Ok(Self {
             path: path.to_owned(),
-            version: bundle.changes.next_version,
+            version: bundle.next_version,
             metadata_at: bundle.metadata_at(),
             header: bundle.header,
         })

@@ -77,9 +77,28 @@ fn a_bundle_follows_the_log_across_a_rotation_and_ignores_what_the_server_has_lo
         let bytes = store::read_bytes(&root, &bundle_path()).unwrap();
         let bundle = Bundle::parse(&bytes).unwrap();
         assert_eq!(bundle.metadata, metadata_file(5));
-        assert_eq!(bundle.changes.log, log(5..end));
+        assert_eq!(bundle.log, log(5..end));
         assert_eq!(writer.next_version, end);
     }
+}
+
+#[test]
+fn a_bundle_takes_a_long_log_and_is_renewed_once_there_is_newer_metadata() {
+    let (tree, mut writer) = master_with_bundle();
+    let root = tree.root();
+    let padding = "x".repeat(100_000);
+    let line = |number| format!("{number}: 9|SETXATTR({padding})\n").into_bytes();
+    let long: Vec<_> = (7..177).map(line).collect();
+    let long = long.concat();
+    put(&data_path(&root, "changelog.0.mfs"), &long);
+
+    assert!(writer.add_changes(&root).unwrap());
+    let bytes = store::read_bytes(&root, &bundle_path()).unwrap();
+    assert!(Bundle::parse(&bytes).unwrap().log == [log(5..7), long].concat());
+    assert!(!writer.has_long_log(&root));
+
+    put(&data_path(&root, RUNNING_FILE), metadata_file(177));
+    assert!(writer.has_long_log(&root));
 }
 
 #[test]

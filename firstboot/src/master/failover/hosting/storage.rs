@@ -72,8 +72,8 @@ fn probe_storage(manager: &FailoverManager, id: u32) {
     }
 }
 
-/// A mount completes its pending writes to a file before it reads from it, so this also shows that
-/// they have arrived.
+/// A mount completes its pending writes to a file before a read without `O_DIRECT`, so this also
+/// shows that they have arrived.
 fn read_first_byte(root: &Sysroot, file: &str) -> Result<()> {
     let read = Command::new("od")
         .args(["-N", "1"])

@@ -55,9 +55,8 @@ fn a_server_of_1_6_that_waits_is_killed_with_a_complete_log_and_one_that_saves_i
         stop_metadata_server(&system, dialect).unwrap();
         assert_eq!(!server.wait().unwrap().success(), is_killed, "{what}");
         let is_complete = || {
-            history::read_local_metadata(&system.root)
+            history::tests::summary_of(&system.root)
                 .unwrap()
-                .summary
                 .is_complete
         };
         assert_eq!(is_complete(), is_killed, "{what}");

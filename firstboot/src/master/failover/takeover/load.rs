@@ -23,6 +23,7 @@ use crate::services::moosefs::daemon::{MfsDaemon, lock_metadata_server};
 use crate::services::moosefs::dialect::Dialect;
 use crate::services::moosefs::history::{HistoryLabel, MetadataSummary, SESSION_FILES};
 use crate::services::moosefs::metadata::{METALOGGER_FILE, RUNNING_FILE, SAVED_FILE};
+use crate::services::moosefs::trial::{CURRENT_LOG, TrialLog};
 use crate::services::moosefs::{changelog, history, restore, trial};
 
 /// How long the server may take to log its first change after a mount.
@@ -102,21 +103,19 @@ impl MasterTakeover<'_> {
         let manager = self.manager;
         let system = self.system;
         let FetchedMetadata {
-            summary, changes, ..
+            summary, unlocks, ..
         } = self.fetch_into_incoming(source)?;
-        let mut log = changes.log;
         let mut unlocked = 0;
         if !is_left_out(Precaution::UnlockChunks) {
-            log.extend(&changes.unlocks);
-            unlocked = changelog::intact_lines(&changes.unlocks).count() as u64;
+            unlocked = append_unlocks(&system.root.path(history::INCOMING_DIR), &unlocks)?;
         }
 
         let label = next_label(&summary);
         self.ensure_still_elected()?;
         follow::prepare_for_history(manager, system, &label)?;
         manager.replace_metadata_files(system, |root| {
-            trial::begin(root, &label, &log)?;
-            let loaded = self.start_and_verify(log.len(), changes.next_version + unlocked);
+            let log = trial::begin(root, &label)?;
+            let loaded = self.start_and_verify(&log, summary.version + unlocked);
             if loaded.is_ok() {
                 return trial::confirm(root);
             }
@@ -133,14 +132,14 @@ impl MasterTakeover<'_> {
     /// Starts the server, and checks that it has reached the version `wanted`. The server silently
     /// skips a log that it cannot read. A mount makes it log a change, whose number shows which
     /// version it has.
-    fn start_and_verify(&mut self, log_length: usize, wanted: u64) -> Result<()> {
+    fn start_and_verify(&mut self, log: &TrialLog, wanted: u64) -> Result<()> {
         self.start_server(&["-a", "start"])?;
         self.mount()?;
 
         let root = &self.system.root;
         let mut found = None;
         self.wait_until(FIRST_CHANGE_TIMEOUT, |_| {
-            found = trial::first_own_change(root, log_length);
+            found = log.first_own_change(root);
             found.is_some()
         })?;
 
@@ -162,14 +161,15 @@ impl MasterTakeover<'_> {
     }
 
     /// Creates [`history::INCOMING_DIR`], with the metadata file of `source` as
-    /// [`METALOGGER_FILE`], and with its sessions.
+    /// [`METALOGGER_FILE`], its later changes as [`CURRENT_LOG`], and its sessions.
     fn fetch_into_incoming(&mut self, source: &MetadataSource) -> Result<FetchedMetadata> {
         let incoming = history::create_incoming(&self.system.root)?;
         let base = incoming.join(METALOGGER_FILE);
+        let log = incoming.join(CURRENT_LOG);
         let fetched = if source.id == self.manager.node.id {
-            metadata_sources::link_own(self.manager, &base)?
+            metadata_sources::link_own(self.manager, &base, &log)?
         } else {
-            metadata_sources::fetch(self.manager, (source.id, source.status), &base)?
+            metadata_sources::fetch(self.manager, (source.id, source.status), &base, &log)?
         };
 
         let found = fetched.summary.position();
@@ -184,7 +184,7 @@ impl MasterTakeover<'_> {
         }
 
         let base_kib = std::fs::metadata(&base)?.len() >> 10;
-        let log_kib = fetched.changes.log.len() >> 10;
+        let log_kib = std::fs::metadata(&log)?.len() >> 10;
         self.add_to_timeline(&format!(
             "{base_kib} KiB of metadata and {log_kib} KiB of changes are here"
         ));
@@ -218,17 +218,14 @@ impl MasterTakeover<'_> {
         freshest: &[&MetadataSource],
     ) -> Result<MetadataSummary> {
         let FetchedMetadata {
-            summary, changes, ..
+            summary, unlocks, ..
         } = self.fetch_into_incoming(source)?;
         let incoming = self.system.root.path(history::INCOMING_DIR);
 
-        let mut unlocked = changelog::intact_lines(&changes.unlocks).count() as u64;
-        let log_with_unlocks = [&changes.log[..], &changes.unlocks].concat();
-        let mut restored = self.replay(
-            &incoming,
-            &log_with_unlocks,
-            changes.next_version + unlocked,
-        );
+        let log = incoming.join(CURRENT_LOG);
+        let length_without_unlocks = std::fs::metadata(&log)?.len();
+        let mut unlocked = append_unlocks(&incoming, &unlocks)?;
+        let mut restored = self.replay(&incoming, summary.version + unlocked);
 
         // A chunk that has been deleted since cannot be unlocked, which makes the whole replay
         // fail.
@@ -237,9 +234,11 @@ impl MasterTakeover<'_> {
                 log::debug!("takeover: the replay is repeated without unlocking chunks: {error:#}");
             }
             unlocked = 0;
-            restored = self.replay(&incoming, &changes.log, changes.next_version);
+            files::truncate(&log, length_without_unlocks)?;
+            restored = self.replay(&incoming, summary.version);
         }
         restored?;
+        files::remove(&log)?;
 
         // The metalogger's copy is a hard link to the restored file. Both daemons replace their
         // file, and never write to it.
@@ -249,10 +248,9 @@ impl MasterTakeover<'_> {
         Ok(summary)
     }
 
-    /// Replays `log` on [`METALOGGER_FILE`] in `incoming`. The result is [`SAVED_FILE`] in that
+    /// Replays [`CURRENT_LOG`] on [`METALOGGER_FILE`] in `incoming`. The result is [`SAVED_FILE`] in that
     /// directory, with the version `wanted`.
-    fn replay(&self, incoming: &Path, log: &[u8], wanted: u64) -> Result<()> {
-        const LOG: &str = "changelog.0.mfs";
+    fn replay(&self, incoming: &Path, wanted: u64) -> Result<()> {
         let work_directory = incoming.join("restore");
         let account = daemon_account(&self.system.root)?;
 
@@ -262,13 +260,15 @@ impl MasterTakeover<'_> {
             &incoming.join(METALOGGER_FILE),
             &work_directory.join(RUNNING_FILE),
         )?;
-        files::write(&work_directory.join(LOG), log, 0o640)?;
+        let log = work_directory.join(CURRENT_LOG);
+        files::hard_link(&incoming.join(CURRENT_LOG), &log)?;
         // The empty name is the directory itself.
-        for name in ["", RUNNING_FILE, LOG] {
+        for name in ["", RUNNING_FILE, CURRENT_LOG] {
             files::set_owner(&work_directory.join(name), account)?;
         }
 
-        let logs = if log.is_empty() { &[][..] } else { &[LOG] };
+        let is_empty = std::fs::metadata(&log)?.len() == 0;
+        let logs = if is_empty { &[][..] } else { &[CURRENT_LOG] };
         restore::replay(
             self.system,
             self.manager.dialect()?,
@@ -307,4 +307,13 @@ impl MasterTakeover<'_> {
             "metadata restored from {name} at version {version}, {unlocked} chunks unlocked; {gap}"
         ));
     }
+}
+
+/// Appends the `unlocks` to [`CURRENT_LOG`] in `incoming`, and returns their count.
+fn append_unlocks(incoming: &Path, unlocks: &[u8]) -> Result<u64> {
+    if !unlocks.is_empty() {
+        let log = incoming.join(CURRENT_LOG);
+        files::overwrite(&log, std::fs::metadata(&log)?.len(), unlocks)?;
+    }
+    Ok(changelog::intact_lines(unlocks).count() as u64)
 }

@@ -26,6 +26,29 @@ pub(crate) fn metadata_file(version: u64) -> Vec<u8> {
     .concat()
 }
 
+pub(crate) fn summary_of(root: &Sysroot) -> Result<MetadataSummary> {
+    read_local_metadata(root, &mut LogIndex::default()).map(|found| found.summary)
+}
+
+fn lost_changes(root: &Sysroot, new: &HistoryLabel) -> Result<Vec<u8>> {
+    let mut list = Vec::new();
+    let count = list_lost_changes(root, &mut LogIndex::default(), new, &mut list)?;
+    assert_eq!(count, changelog::intact_lines(&list).count());
+    Ok(list)
+}
+
+#[test]
+fn the_time_of_the_last_change_survives_zeros_and_a_clock_that_was_set_back() {
+    let log = [&b"6: 100|ACCESS(1)\n"[..], &[0; 10_000]].concat();
+    let tree = node_with_files(&[
+        (RUNNING_FILE, &metadata_file(5)),
+        ("changelog.1.mfs", b"5: 9000|ACCESS(1)\n"),
+        ("changelog.0.mfs", &log),
+    ]);
+    let summary = summary_of(&tree.root()).unwrap();
+    assert_eq!((summary.version, summary.changed_at), (7, 100));
+}
+
 #[test]
 fn a_node_offers_its_newest_whole_file_with_all_its_logs() {
     let five = &metadata_file(5)[..];
@@ -71,9 +94,7 @@ fn a_node_offers_its_newest_whole_file_with_all_its_logs() {
             None,
         ),
     ] {
-        let found = read_local_metadata(&node_with_files(&files).root())
-            .ok()
-            .map(|found| found.summary);
+        let found = summary_of(&node_with_files(&files).root()).ok();
         assert_eq!(
             found.map(|summary| (summary.version, summary.is_origin, summary.is_complete)),
             wanted,

@@ -38,6 +38,16 @@ fn a_single_write_long_after_the_fork_is_a_rival_history() {
 }
 
 #[test]
+fn a_write_after_the_clock_was_set_back_is_a_rival_history() {
+    let tree = node_with_files(&[
+        ("history.json", br#"{"reign":3,"after":[]}"#),
+        ("changelog.0.mfs", b"50: 400|WRITE(1,0,1):7\n"),
+    ]);
+    let found = ChunkQuarantine::needed(&tree.root(), ABSENT, &label_after_forced_promotion());
+    assert_eq!(found.unwrap().map(|found| found.since), Some(340));
+}
+
+#[test]
 fn only_a_node_whose_history_continued_after_the_fork_is_quarantined() {
     let last_moment = "49: 1000|WRITE(1,0,1):7\n50: 1001|WRITE(1,0,1):7\n51: 1004|WRITE(1,0,1):7\n";
     let idle = format!("{last_moment}52: 1900|SESDISCONNECTED(2)\n");
