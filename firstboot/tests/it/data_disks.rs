@@ -83,7 +83,7 @@ fn ext4_is_an_option_that_changes_no_existing_disk_and_large_sectors_work() {
         assert_eq!(found.sector_size, 4096);
         assert_eq!(found.contents.signatures()[0].kind, kind);
         assert_eq!(found.mounts, [point]);
-        assert!(fstab(&machine).contains(&format!(" {point} {kind} noatime,nofail 0 0\n")));
+        assert!(fstab(&machine).contains(&format!(" {point} ext4 noatime,nofail 0 0\n")));
     }
 }
 
