@@ -107,6 +107,10 @@ fn a_build_for_proxmox_ve_3_2_refuses_an_nvme_disk() {
 #[test]
 fn the_plan_is_that_of_the_platform() {
     let bench = bench();
+    let site = String::from_utf8(bench.bytes("site.toml")).unwrap();
+    let site = site.replace("\nfilesystem = \"ext4\"", "\nfilesystem = \"ext3\"");
+    common::put(bench.path(), "site.toml", 0o600, site.as_bytes());
+
     let plan = stdout_of(run(&bench, "check --iso in.iso site.toml"));
     for wanted in [
         "\nsystem    ext4 on the disk: ",

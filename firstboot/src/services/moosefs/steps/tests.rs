@@ -50,7 +50,6 @@ fn a_founder_makes_the_file_system_once_and_a_second_run_does_nothing() {
         let world = fake_node(dialect);
         let commands = provision(&world, true);
 
-        let is_new = dialect.version() != "1.6.27";
         // With one chunkserver only one copy is possible.
         let goal: &[&str] = match dialect.version() {
             "4." => &[
