@@ -4,7 +4,6 @@
 use std::fs::{self, File};
 use std::io::Write;
 use std::net::{Ipv4Addr, TcpStream};
-use std::os::fd::RawFd;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, mpsc};
@@ -13,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use cias_firstboot::services::moosefs::protocol::MASTER_CLIENT_PORT;
-use nix::sched::{CloneFlags, unshare};
+use storage_lab::detach_descriptors;
 
 use crate::net::LabNetwork;
 
@@ -72,6 +71,7 @@ impl FileWriter {
         let (sender, receiver) = mpsc::channel();
         let (hurry, hurry_requests) = mpsc::channel();
         thread::spawn(move || {
+            // A program that inherited the open file would block in `close` while there is no Master.
             let _ = sender.send(detach_descriptors());
             let mut hurried_until = 0;
             for number in 0..u32::MAX {
@@ -129,22 +129,6 @@ impl FileWriter {
             .unwrap_or_else(PoisonError::into_inner)
             .clone()
     }
-}
-
-/// Gives this thread an empty table of file descriptors. With a shared one, a program that the lab
-/// starts would inherit the open file, and block in `close` while there is no Master. A copy would
-/// keep the disks of a node in use after its power cut.
-fn detach_descriptors() -> Result<()> {
-    unshare(CloneFlags::CLONE_FILES)?;
-    let descriptors: Vec<RawFd> = fs::read_dir("/proc/thread-self/fd")?
-        .filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok())
-        .filter(|descriptor| *descriptor > nix::libc::STDERR_FILENO)
-        .collect();
-    for descriptor in descriptors {
-        // The listing's own descriptor is closed already.
-        let _ = nix::unistd::close(descriptor);
-    }
-    Ok(())
 }
 
 /// Tries the clients' port of all nodes, again and again.

@@ -1,10 +1,12 @@
 //! MooseFS daemons on nodes that can lose power. Nothing takes over or restarts by itself.
 
 mod daemon;
+mod descriptors;
 mod node;
 mod plan;
 mod programs;
 mod sandbox;
+mod slow_disk;
 
 use std::io::{Read, Write};
 use std::net::Ipv4Addr;
@@ -14,10 +16,12 @@ use anyhow::{Context, Result, ensure};
 use nix::sys::signal::{Signal, kill};
 
 pub use self::daemon::{Daemon, MASTER_ADDRESS};
-pub use self::node::{Node, flushes_of};
+pub use self::descriptors::detach_descriptors;
+pub use self::node::{GIGABIT_QDISC, Node, flushes_of};
 pub use self::plan::Plan;
 pub use self::programs::Programs;
 use self::sandbox::Sandbox;
+pub use self::slow_disk::{SLOW_FLUSH, SlowDisk};
 use crate::host::wait_until;
 
 /// Dropping a cluster ends its processes, and removes its disks and its network.

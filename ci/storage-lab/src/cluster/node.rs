@@ -8,21 +8,28 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use nix::sched::{CloneFlags, setns};
 use nix::sys::stat::{major, minor};
 use nix::unistd::{Pid, syncfs};
 
 use super::sandbox::Sandbox;
-use super::{Daemon, Plan, Programs};
+use super::{Daemon, Plan, Programs, SlowDisk};
 use crate::host::{Host, PATIENCE, output_of, wait_until};
 
 const SYSTEM_MIB: u64 = 256;
 const DISKS: [&str; 2] = ["system", "data"];
 
 /// The journal is committed only on demand, so that a missing sync does not go unnoticed by luck.
-const MOUNT_OPTIONS: &str = "loop,noatime,noinit_itable,barrier=1,commit=600";
+const TEST_MOUNT_OPTIONS: &str = "-o loop,noatime,noinit_itable,barrier=1,commit=600";
+
+/// A real node has the ext4 driver mount its ext3 disks too.
+const MEASURED_MOUNT_OPTIONS: &str = "-t ext4 -o loop,noatime,noinit_itable,barrier=1";
+
+/// The arguments of `tc` that limit what an interface sends to 1 Gbit/s.
+pub const GIGABIT_QDISC: &str = "tbf rate 1gbit burst 1mb latency 10ms";
 
 /// The column of `/sys/block/*/stat` that counts flush requests.
 const FLUSH_COLUMN: usize = 15;
@@ -34,6 +41,8 @@ pub struct Node {
     pub(super) sandbox: Arc<Sandbox>,
     pub(super) programs: Programs,
     pub(super) other_programs: Mutex<HashMap<Daemon, Programs>>,
+    /// Empty unless the disks are made for measuring.
+    slow_disks: Vec<SlowDisk>,
 }
 
 impl Host for Node {
@@ -58,6 +67,7 @@ impl Host for &Node {
 impl Node {
     pub(super) fn create(sandbox: &Arc<Sandbox>, plan: &Plan, number: usize) -> Result<Self> {
         let name = format!("node{number}");
+        let mut slow_disks = Vec::new();
         for (disk, mib) in DISKS.into_iter().zip([SYSTEM_MIB, plan.data_mib]) {
             if plan.allocated_in.is_some() {
                 sandbox.shell(&format!(
@@ -69,6 +79,10 @@ impl Node {
                 mkfs.{} -q -b 4096 -m 0 -N 16384 -E lazy_journal_init,nodiscard "$images/{name}-{disk}" {mib}M"#,
                 plan.file_system
             ))?;
+            if plan.allocated_in.is_some() {
+                let image = sandbox.images().join(format!("{name}-{disk}"));
+                slow_disks.push(SlowDisk::mount(sandbox.as_ref(), &image)?);
+            }
         }
         let node = Self {
             number: number.try_into()?,
@@ -76,6 +90,7 @@ impl Node {
             sandbox: Arc::clone(sandbox),
             programs: plan.programs.clone(),
             other_programs: Mutex::default(),
+            slow_disks,
         };
         node.attach()?;
         if plan.allocated_in.is_some() {
@@ -92,8 +107,13 @@ impl Node {
     /// Mounts the disks, and makes a network port whose link is cut.
     pub(super) fn attach(&self) -> Result<()> {
         let Self { name, number, .. } = self;
+        let options = if self.slow_disks.is_empty() {
+            TEST_MOUNT_OPTIONS
+        } else {
+            MEASURED_MOUNT_OPTIONS
+        };
         self.sandbox.shell(&format!(
-            r#"for disk in system data; do mount -o {MOUNT_OPTIONS} "$images/{name}-$disk" /run/{name}/$disk; done
+            r#"for disk in system data; do mount {options} "$images/{name}-$disk" /run/{name}/$disk; done
             ip netns add {name}
             ip link add {name} up type veth peer name eth0 address 52:54:00:00:00:{number:02x} netns {name}
             printf '%s\n' 'link set lo up' 'link set eth0 up' 'address add {}/24 dev eth0' |
@@ -190,6 +210,32 @@ impl Node {
     pub fn restore_link(&self) -> Result<()> {
         self.sandbox
             .shell(&format!("ip link set {} master lan", self.name))
+    }
+
+    /// Limits both directions of the link to 1 Gbit/s, until [`Self::unlimit_link`].
+    pub fn limit_link(&self) -> Result<()> {
+        self.change_qdiscs("add", GIGABIT_QDISC)
+    }
+
+    pub fn unlimit_link(&self) -> Result<()> {
+        self.change_qdiscs("delete", "")
+    }
+
+    fn change_qdiscs(&self, verb: &str, qdisc: &str) -> Result<()> {
+        let name = &self.name;
+        self.sandbox.shell(&format!(
+            "tc qdisc {verb} dev {name} root {qdisc}
+            nsenter --net=/run/netns/{name} tc qdisc {verb} dev eth0 root {qdisc}"
+        ))
+    }
+
+    /// Calls [`SlowDisk::set_flush_time`] on both disks, which must be made for measuring.
+    pub fn set_flush_time(&self, time: Option<Duration>) -> Result<()> {
+        ensure!(!self.slow_disks.is_empty(), "the disks cannot be slowed");
+        for disk in &self.slow_disks {
+            disk.set_flush_time(time);
+        }
+        Ok(())
     }
 
     /// Where MooseFS is mounted.

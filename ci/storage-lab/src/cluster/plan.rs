@@ -73,7 +73,8 @@ impl Plan {
     }
 
     /// Makes disks for measuring: their files are in `directory`, have no holes, and bypass this
-    /// machine's page cache.
+    /// machine's page cache. They are mounted as a real node mounts them, and their flushes can be
+    /// slowed down.
     pub fn allocated_in(mut self, directory: &Path) -> Self {
         self.allocated_in = Some(directory.to_owned());
         self

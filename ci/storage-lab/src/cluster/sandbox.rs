@@ -10,7 +10,7 @@ use std::process::{Child, Command, Stdio};
 use anyhow::{Context, Result, ensure};
 use tempfile::TempDir;
 
-use crate::host::output_of;
+use crate::host::{Host, output_of};
 
 /// `/proc` stays the caller's, so that process ids and paths mean the same inside and outside. At the
 /// end, mounts are aborted and disks are thawed, because what waits for them could not be killed.
@@ -83,6 +83,14 @@ impl Sandbox {
         let mut command = self.enter();
         command.env("images", self.images());
         output_of(command.args(["--net", "sh", "-euc", script])).map(drop)
+    }
+}
+
+impl Host for Sandbox {
+    fn command(&self, program: &str) -> Command {
+        let mut command = self.enter();
+        command.args(["--net", program]);
+        command
     }
 }
 
