@@ -46,10 +46,7 @@ struct Cli {
         default_value = "target/x86_64-unknown-linux-musl/release/cias-firstboot"
     )]
     firstboot: PathBuf,
-    /// Measure the MooseFS that is unpacked in this directory, in place of the shipped one
-    #[arg(long, value_name = "DIR")]
-    moosefs: Option<PathBuf>,
-    /// Counted rounds of copy and build, and of storage, which has at most 5
+    /// Counted rounds of copy and build, and of storage, which has at most 3
     #[arg(long, default_value_t = 9)]
     rounds: usize,
     /// Measure these parts only
@@ -61,6 +58,8 @@ struct Cli {
     /// Write docs/reference/figures.md; with --only, keep its other tables
     #[arg(long)]
     write_docs: bool,
+    #[command(flatten)]
+    storage: storage::StorageOptions,
     #[command(subcommand)]
     command: Option<HiddenCommand>,
 }
@@ -154,11 +153,7 @@ fn run_benchmarks(cli: &Cli) -> Result<()> {
         measure_own_programs(cli, &work, &mut add)?;
     }
     if cli.wants(BenchPart::Storage) {
-        add(storage::measure_storage(
-            &work,
-            cli.moosefs.as_deref(),
-            cli.rounds,
-        )?);
+        add(storage::measure_storage(&work, &cli.storage, cli.rounds)?);
     }
     report
         .machine

@@ -15,6 +15,8 @@ pub enum Unit {
     PerSecond,
     /// CPU time divided by wall time.
     Cores,
+    /// A ratio that has no baseline of its own, such as a mean of ratios.
+    Factor,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
@@ -144,6 +146,7 @@ pub fn format_figure(figure: f64, unit: Unit) -> String {
         Unit::Bytes => format!("{:.2} GiB", figure / KIB / KIB / KIB),
         Unit::BytesPerSecond => format!("{}/s", format_figure(figure, Unit::Bytes)),
         Unit::PerSecond => format!("{figure:.0}/s"),
+        Unit::Factor => format!("{figure:.2}"),
         Unit::Cores => format!("{:.2} %", figure * 100.0),
     }
 }

@@ -1,16 +1,52 @@
 //! A cluster of three nodes that stores images with two copies.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
+use cias_firstboot::services::moosefs::config_file::ConfigFile;
+use cias_firstboot::services::moosefs::dialect::{Dialect, V4};
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
-use storage_lab::{Cluster, Daemon, Drive, Node, Plan, Programs, flushes_of, wait_until};
+use nix::unistd::Pid;
+use storage_lab::{
+    Cluster, Daemon, Drive, Node, Plan, Programs, SLOW_FLUSH, flushes_of, wait_until,
+};
+
+use super::workloads::Hardware;
 
 const NODES: [usize; 3] = [0, 1, 2];
 
+/// As on real nodes, each chunkserver has a label, which the node's own mount prefers.
+const LABELS: [&str; 3] = ["A", "B", "C"];
+
 /// Written by `ceph.sh`.
 const CEPH_SETTINGS: &str = "/run/ceph.conf";
+
+/// The order is that of the report.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
+pub enum ContenderKind {
+    /// The shipped MooseFS, or that of --moosefs
+    Ours,
+    /// Debian 13's MooseFS
+    Unpatched,
+    /// Debian 13's Ceph
+    Ceph,
+}
+
+impl ContenderKind {
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Ours => "ours",
+            Self::Unpatched => "unpatched",
+            Self::Ceph => "Ceph",
+        }
+    }
+}
+
+/// The defaults, but for rebalancing. The local copies fill these small disks much more unevenly than
+/// real ones, and MooseFS would move them away during the runs.
+const NO_REBALANCING: &str = "CHUNKS_WRITE_REP_LIMIT = 2,1,0,0,4";
 
 enum Storage {
     MooseFs,
@@ -43,6 +79,8 @@ impl Testbed<'_> {
         }
         let cluster = plan
             .setting(Daemon::Chunkserver, "HDD_LEAVE_SPACE_DEFAULT = 64MiB")
+            .setting(Daemon::Master, NO_REBALANCING)
+            .file_system("ext3")
             .data_mib(self.data_mib)
             .allocated_in(self.work)
             .create()?;
@@ -63,7 +101,8 @@ impl Testbed<'_> {
     pub fn start_moosefs(&self, tree: &Path) -> Result<Contender> {
         let contender = self.create(Storage::MooseFs)?;
         let cluster = &contender.cluster;
-        for node in cluster.nodes() {
+        for (node, label) in cluster.nodes().iter().zip(LABELS) {
+            apply_product_settings(node, label)?;
             for daemon in Daemon::ALL {
                 node.set_programs(daemon, Programs::at(tree));
             }
@@ -118,8 +157,52 @@ impl Testbed<'_> {
     }
 }
 
+/// The id in `chunk_ID_VERSION.mfs`.
+fn chunk_id(file: &Path) -> Option<String> {
+    Some(file.file_name()?.to_str()?.split('_').nth(1)?.to_owned())
+}
+
+fn apply_product_settings(node: &Node, label: &str) -> Result<()> {
+    for (daemon, file) in [
+        (Daemon::Master, ConfigFile::Master),
+        (Daemon::Metalogger, ConfigFile::Metalogger),
+        (Daemon::Chunkserver, ConfigFile::Chunkserver),
+    ] {
+        for (key, value) in V4.specific_settings(file) {
+            node.set(daemon, &format!("{key} = {value}"))?;
+        }
+    }
+    for option in V4.mount_options() {
+        node.set(Daemon::Mount, option)?;
+    }
+    node.set(Daemon::Chunkserver, &format!("LABELS = {label}"))?;
+    node.set(Daemon::Mount, &format!("mfspreflabels={label}"))
+}
+
 impl Contender {
-    pub fn create_image(&self, node: usize, name: &str, mib: u32) -> Result<()> {
+    /// Runs `job` on this hardware, and returns to fast disks and links.
+    pub fn with_hardware<T>(
+        &self,
+        hardware: Hardware,
+        job: impl FnOnce() -> Result<T>,
+    ) -> Result<T> {
+        type Change = fn(&Node) -> Result<()>;
+        let (slow_down, speed_up): (Change, Change) = match hardware {
+            Hardware::FastDisk => return job(),
+            Hardware::SlowFlush => (
+                |node| node.set_flush_time(Some(SLOW_FLUSH)),
+                |node| node.set_flush_time(None),
+            ),
+            Hardware::Gigabit => (Node::limit_link, Node::unlimit_link),
+        };
+
+        self.cluster.nodes().iter().try_for_each(slow_down)?;
+        let result = job()?;
+        self.cluster.nodes().iter().try_for_each(speed_up)?;
+        Ok(result)
+    }
+
+    pub fn create_image(&self, node: usize, name: &str, bytes: u64) -> Result<()> {
         let node = self.cluster.node(node);
         let image = match self.storage {
             Storage::MooseFs => node.mount().join(name),
@@ -135,7 +218,7 @@ impl Contender {
                 &"-f",
                 &"raw",
                 &image,
-                &format!("{mib}M"),
+                &bytes.to_string(),
             ],
         )
         .map(drop)
@@ -145,7 +228,7 @@ impl Contender {
         let node = self.cluster.node(node);
         let file = match self.storage {
             Storage::MooseFs => format!(
-                "file.locking=off,file.filename={}/{name}",
+                "file.locking=off,file.aio=io_uring,file.filename={}/{name}",
                 node.mount().display()
             ),
             Storage::Ceph => {
@@ -155,9 +238,21 @@ impl Contender {
         Drive::open_queue(node, &format!("driver=raw,{file}"), depth)
     }
 
+    /// Waits until each QEMU has ended, so that none writes or ends during the next run.
+    pub fn wait_until_images_closed(&self) -> Result<()> {
+        let is_qemu = |process: &Pid| {
+            let line = fs::read(format!("/proc/{process}/cmdline")).unwrap_or_default();
+            String::from_utf8_lossy(&line).contains("/qemu-nbd")
+        };
+        let has_none = |node: &Node| node.processes().is_ok_and(|all| !all.iter().any(is_qemu));
+        wait_until("the end of QEMU", || {
+            self.cluster.nodes().iter().all(has_none)
+        })
+    }
+
     /// Syncs all nodes at once.
     pub fn sync(&self) -> Result<()> {
-        super::in_parallel(self.cluster.nodes(), Node::sync)
+        super::in_parallel(self.cluster.nodes(), Node::sync).map(drop)
     }
 
     /// Leaves nothing to write back, and no chunk in the page cache.
@@ -167,6 +262,22 @@ impl Contender {
         // MooseFS may rename or move a chunk meanwhile.
         for file in chunks.flat_map(File::open) {
             posix_fadvise(file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED)?;
+        }
+        Ok(())
+    }
+
+    /// The ids of all chunks. Ceph has none.
+    pub fn chunk_ids(&self) -> BTreeSet<String> {
+        let files = self.cluster.nodes().iter().flat_map(Node::chunk_files);
+        files.filter_map(|file| chunk_id(&file)).collect()
+    }
+
+    /// Reads all copies of these chunks into the page cache.
+    pub fn cache_chunks(&self, ids: &BTreeSet<String>) -> Result<()> {
+        for file in self.cluster.nodes().iter().flat_map(Node::chunk_files) {
+            if chunk_id(&file).is_some_and(|id| ids.contains(&id)) {
+                fs::read(&file)?;
+            }
         }
         Ok(())
     }

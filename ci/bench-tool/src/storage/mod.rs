@@ -2,40 +2,65 @@
 
 mod comparison;
 mod contender;
-mod round;
+mod layout;
+mod requests;
+mod run;
+mod workloads;
 
 use std::panic::resume_unwind;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 use cias_builder::payload::shipped::{MirrorArgs, ShippedPackage, obtain_packages};
 use cias_host::files;
 use cias_host::interrupt::Interrupt;
 use cias_host::runner::{Command, HostRunner, Runner};
+use clap::ValueEnum;
 
 use self::comparison::Results;
-use self::contender::Testbed;
-use self::round::{IMAGE_MIB, measure_round};
+use self::contender::{ContenderKind, Testbed};
+use self::run::{WorkloadRunner, stored_mib};
+use self::workloads::StorageWorkload;
 use crate::loops::run_program;
 use crate::measurement::Measurement;
 
 /// The images of all rounds stay on the disks, because deleting them would disturb later rounds.
-const MAX_ROUNDS: usize = 5;
+const MAX_ROUNDS: usize = 3;
 
-/// The space on a data disk beside its share of the images. MooseFS keeps 640 MiB free for each
-/// chunk that is being written.
-const SPARE_MIB: u64 = 1280;
+/// The space on a data disk beside the images, which the guests' node may have all of. MooseFS keeps
+/// 640 MiB free for each chunk that is being written.
+const SPARE_MIB: u64 = 1536;
 
-/// `other_build` is a directory with programs to measure in place of the shipped ones.
+#[derive(Debug, clap::Args)]
+#[command(next_help_heading = "Storage")]
+pub struct StorageOptions {
+    /// Measure the MooseFS that is unpacked in this directory, in place of the shipped one
+    #[arg(long, value_name = "DIR")]
+    moosefs: Option<PathBuf>,
+    /// Run these workloads only
+    #[arg(long, value_enum, value_delimiter = ',')]
+    workloads: Vec<StorageWorkload>,
+    /// The clusters to compare
+    #[arg(long, value_enum, value_delimiter = ',', default_value = "ours,ceph")]
+    contenders: Vec<ContenderKind>,
+    /// How long each run of a workload sends requests, unless it is sequential
+    #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u64).range(1..=10))]
+    seconds: u64,
+}
+
+/// Those of `T` that are `chosen`, in their own order and once each. No choice means all.
+fn selection<T: ValueEnum + PartialEq>(chosen: &[T]) -> Vec<T> {
+    let mut all = T::value_variants().to_vec();
+    all.retain(|value| chosen.is_empty() || chosen.contains(value));
+    all
+}
+
 pub fn measure_storage(
     work: &Path,
-    other_build: Option<&Path>,
+    options: &StorageOptions,
     rounds: usize,
 ) -> Result<Vec<Measurement>> {
-    let shipped = match other_build {
-        Some(directory) => std::path::absolute(directory)?,
-        None => unpack_shipped(work)?,
-    };
     let debian = unpack_debian(work)?;
     let version =
         |package: &str| std::fs::read_to_string(debian.join(package).with_extension("version"));
@@ -46,26 +71,39 @@ pub fn measure_storage(
     );
 
     let rounds = rounds.clamp(1, MAX_ROUNDS);
+    let workloads = selection(&options.workloads);
+    let plans: Vec<_> = workloads.iter().map(|workload| workload.plan()).collect();
     let testbed = Testbed {
         work,
         debian: &debian,
-        data_mib: SPARE_MIB + rounds as u64 * u64::from(IMAGE_MIB) * 2 / 3,
+        data_mib: SPARE_MIB + stored_mib(&plans, rounds),
     };
+    let mut runners = Vec::new();
     // Ceph starts first, so that its placement groups settle while the others start.
-    let ceph = testbed.start_ceph()?;
-    let contenders = [
-        testbed.start_moosefs(&shipped)?,
-        testbed.start_moosefs(&debian)?,
-        ceph,
-    ];
+    for kind in selection(&options.contenders).into_iter().rev() {
+        let contender = match (kind, &options.moosefs) {
+            (ContenderKind::Ceph, _) => testbed.start_ceph(),
+            (ContenderKind::Unpatched, _) => testbed.start_moosefs(&debian),
+            (ContenderKind::Ours, Some(tree)) => testbed.start_moosefs(&std::path::absolute(tree)?),
+            (ContenderKind::Ours, None) => testbed.start_moosefs(&unpack_shipped(work)?),
+        };
+        runners.push((kind, WorkloadRunner::new(contender?)));
+    }
 
+    let time = Duration::from_secs(options.seconds);
     let mut results = Results::default();
-    for number in 0..rounds {
-        // They take turns in going first, so that a drift in the machine's load affects all alike.
-        for turn in 0..contenders.len() {
-            let index = (number + turn) % contenders.len();
-            results.0[index].push(measure_round(&contenders[index], number)?);
+    for round in 0..rounds {
+        eprintln!("bench: storage: round {} of {rounds}", round + 1);
+        for (workload, plan) in workloads.iter().zip(&plans) {
+            for (kind, runner) in &mut runners {
+                let sample = runner
+                    .measure(plan, round, time)
+                    .with_context(|| format!("{workload:?} on {}", kind.name()))?;
+                results.add(*workload, *kind, sample);
+            }
         }
+        // They take turns in going first, so that a drift in the machine's load affects all alike.
+        runners.rotate_left(1);
     }
     Ok(results.lines(&versions))
 }
@@ -105,10 +143,10 @@ fn unpack_debian(work: &Path) -> Result<PathBuf> {
 }
 
 /// Runs `task` on each item, each in its own thread.
-fn in_parallel<T: Send>(
+fn in_parallel<T: Send, R: Send>(
     items: impl IntoIterator<Item = T>,
-    task: impl Fn(T) -> Result<()> + Sync,
-) -> Result<()> {
+    task: impl Fn(T) -> Result<R> + Sync,
+) -> Result<Vec<R>> {
     let task = &task;
     std::thread::scope(|scope| {
         let threads: Vec<_> = items
@@ -117,6 +155,7 @@ fn in_parallel<T: Send>(
             .collect();
         threads
             .into_iter()
-            .try_for_each(|thread| thread.join().unwrap_or_else(|panic| resume_unwind(panic)))
+            .map(|thread| thread.join().unwrap_or_else(|panic| resume_unwind(panic)))
+            .collect()
     })
 }
