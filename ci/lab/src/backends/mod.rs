@@ -5,3 +5,4 @@ pub(crate) mod cgroup;
 pub(crate) mod container;
 pub(crate) mod fuse;
 pub(crate) mod qemu;
+pub(crate) mod wall_clock;

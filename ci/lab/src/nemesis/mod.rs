@@ -23,6 +23,7 @@ use self::observer::Observer;
 use self::rules::Fencing;
 use self::schedule::{Round, Selection};
 use crate::context::Lab;
+use crate::in_use::{self, BusyGuests, Fixture, InUseOption};
 use crate::net::LabNetwork;
 use crate::rack::{DiskWriters, GuestDisks, Rack};
 
@@ -81,6 +82,8 @@ pub struct NemesisOptions {
     /// Give the nodes a second network and corosync link, and lose one network in each round
     #[arg(long, requires = "pve9", conflicts_with_all = ["only", "faults_only"])]
     two_networks: bool,
+    #[command(flatten)]
+    in_use: InUseOption,
     /// Print the schedules, and run nothing
     #[arg(long)]
     pub dry_run: bool,
@@ -104,6 +107,7 @@ struct RunPlan<'a> {
     nodes: usize,
     minutes: u32,
     from_round: u32,
+    in_use: InUseOption,
 }
 
 /// The run of CI.
@@ -113,6 +117,7 @@ const CI_PLAN: RunPlan = RunPlan {
     nodes: 3,
     minutes: 4,
     from_round: 1,
+    in_use: InUseOption { percent: None },
 };
 
 impl NemesisOptions {
@@ -138,6 +143,7 @@ impl NemesisOptions {
                 nodes,
                 minutes: self.minutes,
                 from_round: self.from_round,
+                in_use: self.in_use,
             }
         })
     }
@@ -219,6 +225,7 @@ impl RunPlan<'_> {
             minutes,
             from_round,
             selection,
+            in_use,
         } = self;
         let selection = match selection {
             Selection::All => String::new(),
@@ -226,13 +233,16 @@ impl RunPlan<'_> {
             Selection::TwoNetworks => " --two-networks".to_owned(),
             Selection::Only(names) => format!(" --only {}", names.join(",")),
         };
+        let in_use = in_use
+            .percent
+            .map_or(String::new(), |percent| format!(" --in-use={percent}"));
         let name = format!("nemesis-{seed}-{nodes}");
         let directory = lab.directory.join(&name);
 
         self.run_rounds(lab, &name, &directory).map_err(|error| {
             anyhow::anyhow!(
                 "{error:#}\n{}The timeline and the nodes' logs are in {}. To repeat the run:\n  \
-                 ci/soak --nemesis --runs 1 --seed {seed} --nodes {nodes} --minutes {minutes} --from-round {from_round}{selection}{lab_options}",
+                 ci/soak --nemesis --runs 1 --seed {seed} --nodes {nodes} --minutes {minutes} --from-round {from_round}{selection}{in_use}{lab_options}",
                 self.describe(),
                 directory.display()
             )
@@ -253,7 +263,7 @@ impl RunPlan<'_> {
             rack.add_second_switch()?;
             rack.site = format!("{}{SECOND_NETWORK}", rack.site).parse()?;
         }
-        rack.form_cluster(self.nodes)?;
+        let fixture = self.in_use.form_cluster(&mut rack, self.nodes)?;
         let fencing = if rack.has_ha_manager() {
             // It matters whether the product is done before the real one would fence a node.
             rack.slow_ha_manager_down()?;
@@ -269,7 +279,7 @@ impl RunPlan<'_> {
         let mut observer = Observer::new(&rack, fencing, directory)?;
         // A guest that is not frozen must not be restored, whatever the site file says.
         observer.rules.restores_early = self.restores_early() && fencing == Fencing::Freezing;
-        let result = run_observed(&mut observer, &mut administrator, &rounds);
+        let result = run_observed(&mut observer, &mut administrator, fixture.as_ref(), &rounds);
         if let Err(error) = &result {
             observer.log(&format!("FAILED: {error:#}"));
             save_state(&rack, directory)?;
@@ -301,6 +311,7 @@ impl RunPlan<'_> {
 fn run_observed(
     observer: &mut Observer,
     administrator: &mut Administrator,
+    fixture: Option<&Fixture>,
     rounds: &[Round],
 ) -> Result<()> {
     // The first poll opens the traces, and the second one reads them.
@@ -310,7 +321,11 @@ fn run_observed(
     for round in rounds {
         observer.rack.note(&round.to_string());
         observer.log(&round.to_string());
-        master = run_round(observer, administrator, round, master)
+        if let Some(fixture) = fixture {
+            in_use::wait_for_copies(observer.rack)?;
+            fixture.fill_log(observer.rack)?;
+        }
+        master = run_round(observer, administrator, fixture, round, master)
             .map_err(|error| error.context(format!("round {}", round.number)))?;
     }
     Ok(())
@@ -320,6 +335,7 @@ fn run_observed(
 fn run_round(
     observer: &mut Observer,
     administrator: &mut Administrator,
+    fixture: Option<&Fixture>,
     round: &Round,
     mut master: usize,
 ) -> Result<usize> {
@@ -331,7 +347,7 @@ fn run_round(
     }
 
     if !round.steps.is_empty() {
-        master = run_steps(observer, round, master)?;
+        master = run_steps(observer, fixture, round, master)?;
         for step in &round.steps {
             administrator.record(step.action);
         }
@@ -340,8 +356,14 @@ fn run_round(
     Ok(master)
 }
 
-/// Runs the steps with QEMU's writers on the Master and on the next node. Returns the new Master.
-fn run_steps(observer: &mut Observer, round: &Round, master: usize) -> Result<usize> {
+/// Runs the steps with QEMU's writers, and the busy guests of a `fixture`, on the Master and on the
+/// next node. Returns the new Master.
+fn run_steps(
+    observer: &mut Observer,
+    fixture: Option<&Fixture>,
+    round: &Round,
+    master: usize,
+) -> Result<usize> {
     let rack = observer.rack;
     let hosts = [master, (master + 1) % rack.servers.len()];
     if rack.site.contains_key("networks") {
@@ -351,10 +373,17 @@ fn run_steps(observer: &mut Observer, round: &Round, master: usize) -> Result<us
     // This host may keep unsynced writes for much longer than a real node does.
     rack.sync_disks()?;
     let writers = DiskWriters::start(rack, &hosts, Pace::Slow, round.number.into())?;
+    let busy_guests = fixture
+        .map(|fixture| BusyGuests::start(rack, fixture, &hosts, round.number.into()))
+        .transpose()?;
 
     let may_unlock = steps::run(observer, round, master)?;
     let master = recovery::wait_for_recovery(observer, may_unlock)?;
 
+    if let Some(guests) = busy_guests {
+        let pauses = guests.stop_and_check(rack)?;
+        observer.log(&format!("the busy guests have paused for {pauses:.1?}"));
+    }
     writers.wait_for_flushes(rack)?;
     let flushes = writers.stop_and_check(rack)?.flushes;
     observer.log(&format!(

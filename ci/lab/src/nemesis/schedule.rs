@@ -67,6 +67,8 @@ pub(crate) enum Action {
     Kill(usize, Daemon),
     Hang(usize, Daemon),
     FillDisk(usize),
+    /// The node's clock steps ahead by so many hours, and back at the end of the step.
+    StepClock(usize, i8),
     /// `cias switch`, and later `cias release`.
     Switch(usize),
     Maintenance(usize),
@@ -176,7 +178,7 @@ pub(crate) struct Step {
     pub(crate) action: Action,
 }
 
-/// A task, and then up to four steps, which may overlap. The site must recover after both.
+/// A task, and then up to five steps, which may overlap. The site must recover after both.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Round {
     pub(crate) number: u32,
@@ -188,8 +190,10 @@ pub(crate) struct Round {
 /// The rounds that fill about `minutes`. A longer schedule begins with the rounds of a shorter one.
 pub(crate) fn generate(seed: u64, nodes: usize, minutes: u32, selection: Selection) -> Vec<Round> {
     let mut rng = Rng::with_seed(seed);
-    // With a generator of their own, the administrator's changes do not alter a seed's faults.
+    // With generators of their own, the administrator's changes and the clock steps do not alter a
+    // seed's other faults.
     let mut change_rng = Rng::with_seed(!seed);
+    let mut clock_rng = Rng::with_seed(seed.rotate_left(32));
     let mut tasks = Vec::new();
     let mut rounds = Vec::new();
     let mut planned = 0;
@@ -211,6 +215,7 @@ pub(crate) fn generate(seed: u64, nodes: usize, minutes: u32, selection: Selecti
         round
             .steps
             .extend(draw_site_apply(&mut change_rng, nodes, number));
+        round.steps.extend(draw_clock_step(&mut clock_rng, nodes));
         round.steps.sort_by_key(|step| step.start);
 
         selection.filter(&mut round);
@@ -262,6 +267,16 @@ fn draw_site_apply(rng: &mut Rng, nodes: usize, round: u32) -> Option<Step> {
         end: start,
         action,
     })
+}
+
+/// One round in four gets this step, and it hits the Master more often than not.
+fn draw_clock_step(rng: &mut Rng, nodes: usize) -> Option<Step> {
+    let start = rng.u32(0..=START_SPREAD);
+    let length = choose_weighted(rng, &STEP_LENGTHS);
+    let end = start + rng.u32(length);
+    let node = if rng.bool() { 0 } else { rng.usize(..nodes) };
+    let action = Action::StepClock(node, if rng.bool() { 3 } else { -3 });
+    (rng.u32(..4) == 0).then_some(Step { start, end, action })
 }
 
 fn draw_steps(rng: &mut Rng, nodes: usize) -> Vec<Step> {
@@ -384,6 +399,7 @@ impl Action {
             Self::Kill(node, daemon) => Self::Kill(to(node), daemon),
             Self::Hang(node, daemon) => Self::Hang(to(node), daemon),
             Self::FillDisk(node) => Self::FillDisk(to(node)),
+            Self::StepClock(node, hours) => Self::StepClock(to(node), hours),
             Self::Switch(node) => Self::Switch(to(node)),
             Self::Maintenance(node) => Self::Maintenance(to(node)),
             Self::SiteMaintenance(node) => Self::SiteMaintenance(to(node)),
@@ -496,10 +512,10 @@ mod tests {
             .filter(|step| !matches!(step.action, Action::SiteApply(..)))
             .map(|step| format!("{:?}", step.action.map_nodes(|_| 0)))
             .collect();
-        // Without the daemons and `SiteApply` there are 21 kinds. Two daemons are only hung, never killed.
+        // Without the daemons and `SiteApply` there are 23 kinds. Two daemons are only hung, never killed.
         assert_eq!(
             kinds.len(),
-            21 + 2 * RESTARTED_DAEMONS.len() + 2,
+            23 + 2 * RESTARTED_DAEMONS.len() + 2,
             "{kinds:#?}"
         );
     }
@@ -540,7 +556,7 @@ mod tests {
     #[test]
     fn each_kind_can_be_run_alone() {
         let names = kind_names();
-        assert_eq!(names.len(), 18 + Task::ALL.len(), "{names:?}");
+        assert_eq!(names.len(), 19 + Task::ALL.len(), "{names:?}");
 
         for name in names {
             let only = [name];

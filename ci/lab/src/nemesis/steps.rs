@@ -148,6 +148,7 @@ impl RunningStep {
             }
             Action::PullCable(node) => rack.servers[node].pull_cable()?,
             Action::Drop(traffic) => rack.drop_traffic(traffic)?,
+            Action::StepClock(node, hours) => rack.servers[node].set_clock_ahead(hours)?,
             _ => {}
         }
 
@@ -176,6 +177,7 @@ impl RunningStep {
             Action::SitePowerCut => (0..rack.servers.len()).try_for_each(power_on)?,
             Action::PullCable(node) => rack.servers[node].plug_cable()?,
             Action::Drop(traffic) => rack.pass_traffic(traffic)?,
+            Action::StepClock(node, _) => rack.servers[node].set_clock_ahead(0)?,
             _ => {}
         }
 
@@ -247,6 +249,7 @@ fn begin_command(action: Action, rack: &Rack, names: &[String]) -> Option<(usize
         | Action::SitePowerCut
         | Action::PullCable(_)
         | Action::Drop(_)
+        | Action::StepClock(..)
         | Action::SiteApply(..) => {
             return None;
         }
@@ -343,6 +346,7 @@ pub(super) fn add_excuses(excuses: &mut Excuses, action: Action, nodes: usize) {
             | Traffic::NetworkOf(Switch::Second, _),
         )
         | Action::StopPmxcfs(_)
+        | Action::StepClock(..)
         | Action::Switch(_)
         | Action::SiteMaintenance(_)
         | Action::Backup(_)
@@ -388,6 +392,7 @@ fn nodes_out_of_quorum(action: Action, nodes: usize) -> Vec<usize> {
         Action::Drop(Traffic::Network(_) | Traffic::NetworkOf(..))
         | Action::Kill(..)
         | Action::Hang(..)
+        | Action::StepClock(..)
         | Action::Switch(_)
         | Action::Maintenance(_)
         | Action::SiteMaintenance(_)

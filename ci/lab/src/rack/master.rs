@@ -69,11 +69,22 @@ impl Rack<'_> {
         Ok(())
     }
 
+    fn metadata_client(&self) -> Result<MetadataClient> {
+        let root = self.root_of(self.master_and_term()?.0)?;
+        MetadataClient::at_vip(&root, &installed::load(&root)?)
+    }
+
     /// The chunkservers that the Master lists, connected or not.
     pub(crate) fn chunkservers(&self) -> Result<Vec<ChunkserverUsage>> {
-        let root = self.root_of(self.master_and_term()?.0)?;
-        let server = MetadataClient::at_vip(&root, &installed::load(&root)?)?;
+        let server = self.metadata_client()?;
         self.net.enter(|| server.usage())
+    }
+
+    /// How many chunks have fewer copies than they should, and than the rack's servers could hold.
+    pub(crate) fn chunks_lacking_a_copy(&self) -> Result<u64> {
+        let server = self.metadata_client()?;
+        let matrix = self.net.enter(|| server.chunk_matrix(true))?;
+        Ok(matrix.under_replicated(self.servers.len()))
     }
 
     /// Fails unless each running server has its chunkserver and its mount.

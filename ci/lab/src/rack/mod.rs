@@ -3,6 +3,7 @@
 //! bond.
 
 mod containers;
+mod daemons;
 mod disk_writers;
 mod file_systems;
 mod gateway;
@@ -15,6 +16,7 @@ mod network;
 mod platform;
 mod saved;
 mod server;
+mod slow_hardware;
 mod timeline;
 pub(crate) mod trace;
 
@@ -110,6 +112,7 @@ pub(crate) struct Rack<'n> {
     /// Empty files that new servers have from their first boot.
     pub(crate) marker_files: Vec<&'static str>,
     pub(crate) lab: &'n Lab,
+    has_slow_hardware: bool,
     name: &'n str,
     image: PathBuf,
     mail_sink: MessageSink<Mail>,
@@ -156,6 +159,7 @@ impl<'n> Rack<'n> {
             data_disk_size: None,
             marker_files: Vec::new(),
             lab,
+            has_slow_hardware: false,
             name,
             image,
             mail_sink: smtp::listen(net)?,
@@ -226,7 +230,8 @@ impl<'n> Rack<'n> {
         let number = self.servers.len();
         let directory = self.directory().join(number.to_string());
         let data_disk = directory.join("data");
-        let server = RackServer::new(self.net, number, platform, directory, disks)?;
+        let mut server = RackServer::new(self.net, number, platform, directory, disks)?;
+        server.has_slow_hardware = self.has_slow_hardware;
         if let Some(bytes) = self.data_disk_size {
             let disk = std::fs::File::options().write(true).open(data_disk)?;
             disk.set_len(bytes)?;
@@ -449,7 +454,7 @@ impl<'n> Rack<'n> {
         self.servers.iter().map(RackServer::boot_count).collect()
     }
 
-    fn vip(&self) -> &str {
+    pub(crate) fn vip(&self) -> &str {
         let network = self.site.get("network");
         network
             .and_then(|network| network.get("vip")?.as_str())

@@ -1,26 +1,32 @@
 //! A cluster is formed once, and each scenario boots copies of its disks.
 
+use std::path::{Path, PathBuf};
+
 use anyhow::Result;
 
 use super::{NODE_NAMES, Rack, RackServer};
 use crate::cache;
 
 impl Rack<'_> {
-    /// Makes this empty rack a cluster of so many with all services, whose first server is the
-    /// Master.
-    ///
-    /// The disks are cached beside the image, for each site file. Those with a program of
-    /// `--unpacked` are kept apart, and a new such program does not invalidate them.
-    pub(crate) fn form_cluster(&mut self, count: usize) -> Result<()> {
+    /// Where the disks of a cluster of so many are cached: beside the image, for each site file.
+    /// Those with a program of `--unpacked` are kept apart, and a new such program does not
+    /// invalidate them.
+    pub(crate) fn saved_directory(&self, count: usize) -> PathBuf {
         let program = if self.lab.unpacked.is_some() {
             "unpacked"
         } else {
             "packaged"
         };
-        let directory = self.image.join(format!(
+        self.image.join(format!(
             "formed-{count}-{program}-{}",
             cache::key(&[self.site.to_string().as_bytes()])
-        ));
+        ))
+    }
+
+    /// Makes this empty rack a cluster of so many with all services, whose first server is the
+    /// Master.
+    pub(crate) fn form_cluster(&mut self, count: usize) -> Result<()> {
+        let directory = self.saved_directory(count);
         let recipe = [include_str!("boot.sh"), include_str!("saved.rs")].map(Vec::from);
         cache::ensure(&directory, &recipe, || {
             self.grow_to(count)?;
@@ -38,13 +44,22 @@ impl Rack<'_> {
             )?;
 
             self.note("formed");
-            self.stop_without_loss()?;
-            self.servers
-                .iter()
-                .zip(NODE_NAMES)
-                .try_for_each(|(server, name)| server.save(&directory.join(name)))
+            self.save_cluster(&directory)
         })?;
+        self.boot_saved_cluster(&directory, count)
+    }
 
+    /// Stops all servers, and copies their disks into `directory`.
+    pub(crate) fn save_cluster(&self, directory: &Path) -> Result<()> {
+        self.stop_without_loss()?;
+        self.servers
+            .iter()
+            .zip(NODE_NAMES)
+            .try_for_each(|(server, name)| server.save(&directory.join(name)))
+    }
+
+    /// Boots the cluster in `directory`. The rack is empty, or has just saved that cluster.
+    pub(crate) fn boot_saved_cluster(&mut self, directory: &Path, count: usize) -> Result<()> {
         for name in &NODE_NAMES[self.servers.len()..count] {
             self.add_server_with_disks(&directory.join(name), self.platform)?;
         }

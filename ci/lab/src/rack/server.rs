@@ -13,9 +13,11 @@ use cias_host::runner::{Command, HostRunner, Output, Runner};
 use cias_platform::Platform;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use storage_lab::SlowDisk;
 
 use super::file_systems::FileSystems;
 use super::network::Switch;
+use super::slow_hardware;
 use crate::backends::cgroup::ControlGroup;
 use crate::backends::container::{self, Container};
 use crate::backends::fuse::FuseConnections;
@@ -59,7 +61,7 @@ const CONFINEMENT_PREFIX: [&str; 7] = [
 ];
 
 /// The image files of a server's two disks.
-const DISK_FILES: [&str; 2] = ["system", "data"];
+pub(super) const DISK_FILES: [&str; 2] = ["system", "data"];
 
 /// A whole server in a container. Dropping it cuts the power and keeps only the logs.
 pub(crate) struct RackServer<'n> {
@@ -73,6 +75,9 @@ pub(crate) struct RackServer<'n> {
     file_systems: RefCell<Option<FileSystems>>,
     /// The control group of the last boot, if init is systemd.
     control_group: RefCell<Option<ControlGroup>>,
+    pub(super) has_slow_hardware: bool,
+    /// The disks of the last boot, if the hardware is slow.
+    slow_disks: RefCell<Vec<SlowDisk>>,
     is_cable_pulled: Cell<bool>,
     boots: Cell<u32>,
 }
@@ -101,6 +106,8 @@ impl<'n> RackServer<'n> {
             running: RefCell::default(),
             file_systems: RefCell::default(),
             control_group: RefCell::default(),
+            has_slow_hardware: false,
+            slow_disks: RefCell::default(),
             is_cable_pulled: Cell::new(false),
             boots: Cell::new(0),
         })
@@ -145,7 +152,8 @@ impl<'n> RackServer<'n> {
                 .is_ok_and(|output| output.stdout.is_empty())
         };
         wait::until(Duration::from_mins(1), || {
-            Ok(DISK_FILES.into_iter().all(is_free).then_some(()))
+            let are_slow_disks_free = !self.slow_disks.borrow().iter().any(SlowDisk::is_in_use);
+            Ok((are_slow_disks_free && DISK_FILES.into_iter().all(is_free)).then_some(()))
         })?
         .with_context(|| format!("the disks of server {} stay in use", self.number))
     }
@@ -193,6 +201,25 @@ impl<'n> RackServer<'n> {
         self.wait_until_disks_free()?;
         self.remove_ports();
 
+        if self.has_slow_hardware {
+            self.slow_disks
+                .replace(slow_hardware::cover_disks(&self.directory)?);
+            let started = self.start_container();
+            slow_hardware::uncover_disks(&self.directory)?;
+            started?;
+            slow_hardware::finish_boot(self, self.net)?;
+        } else {
+            self.start_container()?;
+        }
+
+        if self.is_cable_pulled.get() {
+            self.pull_cable()
+        } else {
+            Ok(())
+        }
+    }
+
+    fn start_container(&self) -> Result<()> {
         let mut boot_command = match self.platform {
             Platform::Pve3 => self.sysvinit_boot_command()?,
             Platform::Pve9 => self.systemd_boot_command()?,
@@ -205,11 +232,7 @@ impl<'n> RackServer<'n> {
         let init = wait::until(Duration::from_mins(1), || Ok(self.init_process()))?
             .with_context(|| format!("it does not boot: {}", self.console()))?;
         self.file_systems.replace(Some(FileSystems::of(init)?));
-        if self.is_cable_pulled.get() {
-            self.pull_cable()
-        } else {
-            Ok(())
-        }
+        Ok(())
     }
 
     fn sysvinit_boot_command(&self) -> Result<process::Command> {
@@ -271,7 +294,7 @@ impl<'n> RackServer<'n> {
     }
 
     /// The first process, once it has become init. Until then it still sees the host's files.
-    fn init_process(&self) -> Option<Pid> {
+    pub(super) fn init_process(&self) -> Option<Pid> {
         self.first_process().filter(|first| {
             fs::read_to_string(format!("/proc/{first}/comm"))
                 .is_ok_and(|name| ["init\n", "systemd\n"].contains(&name.as_str()))

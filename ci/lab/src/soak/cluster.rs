@@ -6,12 +6,17 @@ use cias_platform::Platform;
 use cias_site::installed;
 use toml_edit::value;
 
+use crate::in_use::{Fixture, InUseOption};
 use crate::net::LAB_ADDRESS;
 use crate::node_shell::{ELECTOR_PID, FAILOVER_MANAGER_PID, set_copies_command};
 use crate::rack::{Rack, reach_metadata_server};
 
 /// A data disk has one inode for each MiB, and each of the writers' small files needs one.
 const DATA_DISK_BYTES: u64 = 64 << 30;
+
+/// MooseFS rebalances by the share of a disk that is used or reserved, and sparse chunks use none.
+/// The reserve of a disk of this size is a smaller share, so that a node with it attracts chunks.
+const SPARE_DATA_DISK_BYTES: u64 = 1 << 40;
 
 /// A cluster with so many files begins no further round.
 pub(super) const MAX_FILES: usize = 40_000;
@@ -20,12 +25,17 @@ const PVE_FIREWALL_RULES: &str = include_str!("pve-firewall.rules");
 
 /// Makes an empty rack a cluster of so many `nodes`, whose daemons leave a precaution out if one is
 /// named.
-pub(super) fn boot(rack: &mut Rack, nodes: usize, omitted_precaution: Option<&str>) -> Result<()> {
+pub(super) fn boot(
+    rack: &mut Rack,
+    nodes: usize,
+    in_use: InUseOption,
+    omitted_precaution: Option<&str>,
+) -> Result<Option<Fixture>> {
     // The witness has no vote until a fault starts it. A cluster is saved for each site file, so
     // this key also keeps the larger disks apart from those of the scenarios.
     rack.site["network"]["witness"] = value(LAB_ADDRESS);
     rack.data_disk_size = Some(DATA_DISK_BYTES);
-    rack.form_cluster(nodes)?;
+    let fixture = in_use.form_cluster(rack, nodes)?;
     reach_metadata_server(rack.net)?;
 
     if rack.platform == Platform::Pve3 {
@@ -39,7 +49,15 @@ pub(super) fn boot(rack: &mut Rack, nodes: usize, omitted_precaution: Option<&st
         }
     }
     rack.wait_until_settled()?;
-    check_counters(rack)
+    check_counters(rack)?;
+    Ok(fixture)
+}
+
+/// Adds a server that joins when it is powered on.
+pub(super) fn add_spare_server(rack: &mut Rack) -> Result<()> {
+    rack.data_disk_size = Some(SPARE_DATA_DISK_BYTES);
+    rack.add_server()?;
+    Ok(())
 }
 
 /// The product must read the real metadata server's counters rightly: the doctor and a drain rely

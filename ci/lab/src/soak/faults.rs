@@ -22,10 +22,14 @@ pub(crate) struct SoakFault {
     pub(super) run: fn(&mut SoakRound) -> Result<()>,
     /// With `--timed`, no writer may pause for longer.
     pub(super) pause_limit: Option<Duration>,
+    /// The nodes of the busy guests, as far as the cluster has them.
+    pub(super) guest_nodes: &'static [usize],
+    /// The rack gets one more server, which is installed and off.
+    pub(super) has_spare_server: bool,
     is_reusable: bool,
 }
 
-const fn fault(
+pub(super) const fn fault(
     name: &'static str,
     nodes: usize,
     run: fn(&mut SoakRound) -> Result<()>,
@@ -35,18 +39,30 @@ const fn fault(
         nodes,
         run,
         pause_limit: None,
+        guest_nodes: &[1, 2],
+        has_spare_server: false,
         is_reusable: false,
     }
 }
 
 impl SoakFault {
     /// The fault leaves all nodes on, and no guest, setting or rule behind.
-    const fn reusable(mut self) -> Self {
+    pub(super) const fn reusable(mut self) -> Self {
         self.is_reusable = true;
         self
     }
 
-    const fn timed(mut self, seconds: u64) -> Self {
+    pub(super) const fn with_guests_on(mut self, nodes: &'static [usize]) -> Self {
+        self.guest_nodes = nodes;
+        self
+    }
+
+    pub(super) const fn with_spare_server(mut self) -> Self {
+        self.has_spare_server = true;
+        self
+    }
+
+    pub(super) const fn timed(mut self, seconds: u64) -> Self {
         self.pause_limit = Some(Duration::from_secs(seconds));
         self
     }

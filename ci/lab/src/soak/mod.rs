@@ -2,10 +2,12 @@
 //! (docs/dev/testing-failover.md).
 
 mod cluster;
+mod events;
 mod faults;
 mod guests;
 mod handover;
 mod histories;
+mod in_use_report;
 pub(crate) mod load;
 mod metadata;
 mod node;
@@ -21,12 +23,15 @@ use anyhow::{Context, Result, ensure};
 use cias_platform::Platform;
 use clap::builder::PossibleValuesParser;
 
+use self::events::EVENTS;
 pub(crate) use self::faults::{ALL_FAULTS, SoakFault, TAKEOVER_CUT};
+use self::in_use_report::InUseReport;
 use self::load::SplitBrainProbe;
 use self::results::SoakResults;
 use self::round::SoakRound;
 use self::workload::RoundFigures;
 use crate::context::Lab;
+use crate::in_use::{self, Fixture, InUseOption};
 use crate::net::LabNetwork;
 use crate::rack::Rack;
 use crate::wait;
@@ -39,7 +44,7 @@ const WARM_UP_MILLIS: std::ops::Range<u64> = 5000..7000;
 #[derive(Debug, clap::Args)]
 pub struct SoakOptions {
     /// The faults, in rotation; by default all but takeover-cut, or with --timed or --pve9 those
-    /// that have a limit for the pause
+    /// that have a limit for the pause, or with --in-use the events from `nothing` on
     #[arg(value_parser = PossibleValuesParser::new(fault_names()))]
     faults: Vec<String>,
     /// How many rounds; by default one for each fault
@@ -49,7 +54,7 @@ pub struct SoakOptions {
     #[arg(long, default_value_t = 1)]
     seed: u64,
     /// Add each round to this file, and leave out those that it has
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", conflicts_with = "in_use")]
     results: Option<PathBuf>,
     /// Go on with a new cluster after a round has failed
     #[arg(long)]
@@ -57,6 +62,8 @@ pub struct SoakOptions {
     /// Also fail if a writer pauses for too long, which needs an idle machine
     #[arg(long)]
     pub timed: bool,
+    #[command(flatten)]
+    in_use: InUseOption,
     /// Give the nodes rules like those of an enabled pve-firewall, with this backend of iptables
     #[arg(long, value_name = "BACKEND", value_parser = ["legacy", "nft"], requires = "pve9")]
     firewall: Option<String>,
@@ -66,14 +73,16 @@ pub struct SoakOptions {
 }
 
 fn fault_names() -> impl Iterator<Item = &'static str> {
-    ALL_FAULTS.iter().map(|fault| fault.name)
+    ALL_FAULTS.iter().chain(EVENTS).map(|fault| fault.name)
 }
 
 fn chosen_faults(options: &SoakOptions, platform: Platform) -> Vec<&'static SoakFault> {
     let all = ALL_FAULTS.iter();
     if !options.faults.is_empty() {
-        let named = |name: &String| all.clone().find(|fault| fault.name == name);
+        let named = |name: &String| all.clone().chain(EVENTS).find(|fault| fault.name == name);
         options.faults.iter().filter_map(named).collect()
+    } else if options.in_use.percent.is_some() {
+        EVENTS.iter().collect()
     } else if options.timed || platform == Platform::Pve9 {
         all.filter(|fault| fault.pause_limit.is_some()).collect()
     } else {
@@ -85,6 +94,13 @@ fn chosen_faults(options: &SoakOptions, platform: Platform) -> Vec<&'static Soak
 /// too long fails the run only at its end.
 pub fn run(lab: &Lab, options: &SoakOptions) -> Result<()> {
     let chosen = chosen_faults(options, lab.platform());
+    let is_in_use = options.in_use.percent.is_some();
+    for event in EVENTS {
+        let name = event.name;
+        let is_chosen = chosen.iter().any(|fault| fault.name == name);
+        ensure!(is_in_use || !is_chosen, "{name} needs --in-use");
+    }
+
     let results = SoakResults::read(options.results.clone());
     let mut soak = SoakRun {
         lab,
@@ -95,6 +111,7 @@ pub fn run(lab: &Lab, options: &SoakOptions) -> Result<()> {
             .filter(|(seed, fault)| !results.has_passed(fault.name, *seed))
             .collect(),
         results,
+        in_use_report: InUseReport::default(),
         failures: Vec::new(),
     };
 
@@ -111,7 +128,12 @@ pub fn run(lab: &Lab, options: &SoakOptions) -> Result<()> {
         }
     }
 
-    soak.results.print_table(fault_names());
+    if is_in_use {
+        soak.in_use_report.print_tables();
+        soak.failures.extend(soak.in_use_report.memory_failures());
+    } else {
+        soak.results.print_table(fault_names());
+    }
     ensure!(soak.failures.is_empty(), "{}", soak.failures.join("\n"));
     Ok(())
 }
@@ -122,6 +144,7 @@ struct SoakRun<'l> {
     /// The rounds that have not begun, each with its seed.
     rounds: VecDeque<(u64, &'static SoakFault)>,
     results: SoakResults,
+    in_use_report: InUseReport,
     failures: Vec<String>,
 }
 
@@ -135,14 +158,15 @@ impl SoakRun<'_> {
     ) -> Result<()> {
         let net = LabNetwork::new()?;
         let mut rack = Rack::new(self.lab, &net, name)?;
-        cluster::boot(&mut rack, fault.nodes, self.options.without.as_deref())?;
+        let without = self.options.without.as_deref();
+        let fixture = cluster::boot(&mut rack, fault.nodes, self.options.in_use, without)?;
 
         let mut files = 0;
         loop {
             let round = format!("{} with seed {seed}", fault.name);
             let begin = Instant::now();
             let figures = self
-                .run_round(&rack, fault, seed)
+                .run_round(&mut rack, fixture.as_ref(), fault, seed)
                 .with_context(|| format!("{round} has failed"))?;
             let pause = figures.slowest;
             rack.note(&format!(
@@ -150,6 +174,9 @@ impl SoakRun<'_> {
                 begin.elapsed().as_secs()
             ));
 
+            if fixture.is_some() {
+                self.in_use_report.add(&rack, fault, figures);
+            }
             match fault.pause_limit.map(wait::scaled) {
                 Some(limit) if self.options.timed && pause > limit.as_secs_f64() => {
                     self.failures.push(format!(
@@ -172,14 +199,29 @@ impl SoakRun<'_> {
         }
     }
 
-    fn run_round(&self, rack: &Rack, fault: &SoakFault, seed: u64) -> Result<RoundFigures> {
+    fn run_round(
+        &self,
+        rack: &mut Rack,
+        fixture: Option<&Fixture>,
+        fault: &SoakFault,
+        seed: u64,
+    ) -> Result<RoundFigures> {
         fastrand::seed(seed);
+        if fixture.is_some() {
+            in_use::wait_for_copies(rack)?;
+        }
         cluster::prepare_round(rack)?;
         if let Some(backend) = &self.options.firewall {
             cluster::enable_firewall(rack, backend)?;
         }
+        if let Some(fixture) = fixture {
+            fixture.fill_log(rack)?;
+        }
+        if fault.has_spare_server {
+            cluster::add_spare_server(rack)?;
+        }
 
-        let mut round = SoakRound::start(rack, seed)?;
+        let mut round = SoakRound::start(rack, fault, fixture, seed)?;
         let addresses = round.nodes.iter().map(|node| node.identity.address);
         let probe = SplitBrainProbe::start(rack.net, addresses.collect())?;
         round.let_time_pass(Duration::from_millis(fastrand::u64(WARM_UP_MILLIS)))?;

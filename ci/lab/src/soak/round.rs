@@ -4,9 +4,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 
+use super::faults::SoakFault;
 use super::node::SoakNode;
 use super::workload::{RoundFigures, Workload};
 use crate::base::ImageVariant;
+use crate::in_use::{BusyGuests, Fixture};
 use crate::rack::{GuestTraces, Rack};
 use crate::wait;
 
@@ -29,6 +31,8 @@ pub(crate) struct SoakRound<'n> {
     pub(crate) guest_traces: GuestTraces,
     /// The Master's term before the fault.
     pub(crate) first_term: u64,
+    /// The guests of a cluster in use. Their pauses count instead of the writers'.
+    busy_guests: Option<BusyGuests>,
     /// The writers' directory, from the root of `MooseFS`.
     directory: String,
     /// From when on pauses count.
@@ -36,9 +40,15 @@ pub(crate) struct SoakRound<'n> {
 }
 
 impl<'n> SoakRound<'n> {
-    /// Starts writers on all nodes but the first, which is the Master.
-    pub(super) fn start(rack: &'n Rack<'n>, seed: u64) -> Result<Self> {
-        let nodes = (0..rack.servers.len()).map(|index| SoakNode::new(rack, index));
+    /// Starts writers on all nodes but the first, which is the Master, and the busy guests of a
+    /// `fixture`.
+    pub(super) fn start(
+        rack: &'n Rack<'n>,
+        fault: &SoakFault,
+        fixture: Option<&Fixture>,
+        seed: u64,
+    ) -> Result<Self> {
+        let nodes = (0..fault.nodes).map(|index| SoakNode::new(rack, index));
         let mut round = Self {
             rack,
             nodes: nodes.collect::<Result<_>>()?,
@@ -46,6 +56,7 @@ impl<'n> SoakRound<'n> {
             workload: Workload::default(),
             guest_traces: GuestTraces::default(),
             first_term: rack.master_and_term()?.1,
+            busy_guests: None,
             directory: format!("soak-{seed}"),
             measured_from: Instant::now(),
         };
@@ -54,6 +65,11 @@ impl<'n> SoakRound<'n> {
         round.nodes[0].run(&format!("mkdir /mnt/mfs/{}", round.directory))?;
         for index in 1..round.nodes.len() {
             round.start_writers_on(index)?;
+        }
+        if let Some(fixture) = fixture {
+            let mut hosts = fault.guest_nodes.to_vec();
+            hosts.retain(|node| *node < fault.nodes);
+            round.busy_guests = Some(BusyGuests::start(rack, fixture, &hosts, seed)?);
         }
         Ok(round)
     }
@@ -134,6 +150,9 @@ impl<'n> SoakRound<'n> {
     /// Ends all writers, which would keep their mounts busy.
     pub(crate) fn stop_writers(&mut self) {
         self.workload.stop(self.measured_from);
+        if let Some(guests) = &mut self.busy_guests {
+            guests.stop();
+        }
     }
 
     /// Waits until each writer has written some more files.
@@ -161,6 +180,9 @@ impl<'n> SoakRound<'n> {
     /// Leaves the pauses so far out of the figures.
     pub(crate) fn measure_from_now(&mut self) {
         self.measured_from = Instant::now();
+        if let Some(guests) = &self.busy_guests {
+            guests.measure_from_now();
+        }
     }
 
     /// Connects or disconnects all nodes, like a switch that is powered on or off.
@@ -207,6 +229,10 @@ impl<'n> SoakRound<'n> {
     /// Reads all acknowledged files through a new mount.
     pub(crate) fn verify_files(mut self) -> Result<RoundFigures> {
         self.check_no_reset()?;
+        let guest_pauses = match self.busy_guests.take() {
+            Some(guests) => guests.stop_and_check(self.rack)?,
+            None => Vec::new(),
+        };
         self.wait_for_writers()?;
         self.stop_writers();
 
@@ -228,7 +254,10 @@ impl<'n> SoakRound<'n> {
         for node in &readers {
             node.run("umount -l /mnt/new")?;
         }
+        let seconds = || guest_pauses.iter().map(Duration::as_secs_f64);
         Ok(RoundFigures {
+            quickest: seconds().reduce(f64::min).unwrap_or(figures.quickest),
+            slowest: seconds().reduce(f64::max).unwrap_or(figures.slowest),
             guests: self.guest_recovery_time.map(|time| time.as_secs_f64()),
             ..figures
         })

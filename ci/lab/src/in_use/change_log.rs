@@ -1,0 +1,160 @@
+//! The change log of a busy time, in a fraction of that time.
+//!
+//! The lab logs in as a mount does, and sends the two requests of each flushed overwrite without
+//! its data. So the metadata server logs, saves and rotates by itself, and the nodes follow it.
+
+use std::io::{BufReader, Read, Write};
+use std::net::TcpStream;
+use std::os::unix::fs::MetadataExt;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use cias_firstboot::services::moosefs::protocol::MASTER_CLIENT_PORT;
+use md5::{Digest, Md5};
+
+use super::IMAGE_DIRECTORY;
+use crate::rack::Rack;
+use crate::wait;
+
+const CURRENT_LOG: &str = "/var/lib/mfs/changelog.0.mfs";
+
+/// A node keeps six logs. Once all of them are from the busy time, more writes change nothing.
+const ENOUGH_ROTATIONS: u32 = 7;
+
+const WRITES_PER_BATCH: u64 = 500;
+
+/// The types of the requests. That of a reply is one higher.
+const REGISTER: u32 = 400;
+const WRITE_CHUNK: u32 = 434;
+const WRITE_CHUNK_END: u32 = 436;
+
+/// A constant of the protocol, with which each registration begins.
+const GREETING: &[u8] = b"DjI1GAQDULI5d2YjA26ypc3ovkhjvhciTQVx3CS4nYgtBoUcsljiVpsErJENHaw0";
+const GET_CHALLENGE: &[u8] = b"\x01";
+/// A new session of version 4.57.5, which is named `lab` and mounts `/`.
+const NEW_SESSION: &[u8] = b"\x02\0\x04\x39\x0a\0\0\0\x04lab\0\0\0\0\x02/\0";
+
+/// Logs so many `writes` on the server `master`.
+pub(super) fn fill(rack: &Rack, master: usize, writes: u64) -> Result<()> {
+    let server = &rack.servers[master];
+    let file = format!("{IMAGE_DIRECTORY}/logged");
+    let inode = server.run(&format!(
+        "echo | dd of={file} conv=fsync,notrunc status=none && stat -c %i {file}"
+    ))?;
+    let password = server.run("sed -n 's/^mfspassword=//p' /etc/mfs/mfsmount.cfg; true")?;
+    let address = (rack.vip(), MASTER_CLIENT_PORT);
+    let stream = rack.net.enter(|| Ok(TcpStream::connect(address)?))?;
+    let mut session = MountSession::log_in(stream, &password)?;
+
+    let start = Instant::now();
+    let log = rack.root_of(master)?.path(CURRENT_LOG);
+    let mut log_bytes = 0;
+    let mut rotated_at_bytes = 0;
+    let mut rotations = 0;
+    let mut sent = 0;
+    let overwrite = session.overwrite_requests(inode.parse()?)?;
+    while sent < writes {
+        session.repeat(&overwrite)?;
+        sent += WRITES_PER_BATCH;
+
+        // The file is missing for a moment after a rotation.
+        let bytes = log.metadata().map_or(0, |file| file.size());
+        if bytes < log_bytes {
+            rotations += 1;
+            rotated_at_bytes = log_bytes;
+        }
+        log_bytes = bytes;
+
+        // Right after a rotation, a takeover would have nothing to replay.
+        if rotations >= ENOUGH_ROTATIONS && log_bytes >= rotated_at_bytes / 2 {
+            break;
+        }
+    }
+
+    rack.note(&format!(
+        "logged {sent} writes in {} s; the log was rotated {rotations} times, and has {} MiB",
+        start.elapsed().as_secs(),
+        log_bytes >> 20
+    ));
+    Ok(())
+}
+
+struct MountSession {
+    link: BufReader<TcpStream>,
+}
+
+impl MountSession {
+    /// The password is empty if the storage is open.
+    fn log_in(stream: TcpStream, password: &str) -> Result<Self> {
+        stream.set_nodelay(true)?;
+        stream.set_read_timeout(Some(wait::scaled(Duration::from_mins(1))))?;
+        let mut session = Self {
+            link: BufReader::new(stream),
+        };
+
+        let challenge = session.ask(REGISTER, &[GREETING, GET_CHALLENGE])?;
+        let (first, second) = challenge.split_at(challenge.len() / 2);
+        let proof = Md5::digest([first, &Md5::digest(password), second].concat());
+        let reply = session.ask(REGISTER, &[GREETING, NEW_SESSION, &proof])?;
+        ensure!(reply.len() > 1, "the login ended with status {reply:?}");
+        Ok(session)
+    }
+
+    /// Overwrites the first chunk of a file once, and returns both requests.
+    fn overwrite_requests(&mut self, inode: u32) -> Result<Vec<u8>> {
+        let (message_id, index, flags) = ([0; 4], [0; 4], [0]);
+        let inode = inode.to_be_bytes();
+        let begin: [&[u8]; 4] = [&message_id, &inode, &index, &flags];
+        let reply = self.ask(WRITE_CHUNK, &begin)?;
+        let (length, chunk) = reply
+            .get(5..21)
+            .with_context(|| format!("a write was refused: {reply:?}"))?
+            .split_at(8);
+
+        let end: [&[u8]; 6] = [&message_id, chunk, &inode, &index, length, &flags];
+        self.ask(WRITE_CHUNK_END, &end)?;
+        Ok([packet(WRITE_CHUNK, &begin)?, packet(WRITE_CHUNK_END, &end)?].concat())
+    }
+
+    /// Sends a batch of overwrites, all of which must succeed.
+    fn repeat(&mut self, overwrite: &[u8]) -> Result<()> {
+        let batch = overwrite.repeat(usize::try_from(WRITES_PER_BATCH)?);
+        self.link.get_mut().write_all(&batch)?;
+        for _ in 0..WRITES_PER_BATCH {
+            let begun = self.receive(WRITE_CHUNK + 1)?;
+            let ended = self.receive(WRITE_CHUNK_END + 1)?;
+            ensure!(
+                begun.len() > 5 && ended.last() == Some(&0),
+                "a write was refused: {begun:?}, {ended:?}"
+            );
+        }
+        Ok(())
+    }
+
+    fn ask(&mut self, kind: u32, fields: &[&[u8]]) -> Result<Vec<u8>> {
+        self.link.get_mut().write_all(&packet(kind, fields)?)?;
+        self.receive(kind + 1)
+    }
+
+    /// Skips keep-alives and notifications.
+    fn receive(&mut self, wanted: u32) -> Result<Vec<u8>> {
+        loop {
+            let mut header = [0; 8];
+            self.link
+                .read_exact(&mut header)
+                .context("waiting for the metadata server")?;
+            let header = u64::from_be_bytes(header);
+            let mut body = vec![0; usize::try_from(header & 0xffff_ffff)?];
+            self.link.read_exact(&mut body)?;
+            if header >> 32 == u64::from(wanted) {
+                return Ok(body);
+            }
+        }
+    }
+}
+
+fn packet(kind: u32, fields: &[&[u8]]) -> Result<Vec<u8>> {
+    let body = fields.concat();
+    let length = u32::try_from(body.len())?;
+    Ok([&kind.to_be_bytes()[..], &length.to_be_bytes(), &body].concat())
+}
