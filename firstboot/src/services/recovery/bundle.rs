@@ -31,7 +31,7 @@ const GROWTH_BYTES: usize = 256 << 10;
 /// The most that is held in memory and synced at a time, when a disk has fallen behind.
 const MAX_APPEND_BYTES: u64 = 1 << 20;
 
-/// A bundle whose log exceeds both this and its metadata is renewed once there is newer metadata.
+/// A bundle whose log exceeds its metadata by up to this much is renewed once there is newer metadata.
 /// `cias recover` holds a whole bundle in memory.
 const MAX_LOG_BYTES: u64 = 16 << 20;
 
@@ -123,6 +123,8 @@ pub(crate) struct BundleWriter {
     path: PathBuf,
     inode: u64,
     log: Range<u64>,
+    /// Differs between the disks, so that one can confirm changes while another is written.
+    max_log_bytes: u64,
     index: LogIndex,
     pub(super) header: BundleHeader,
     /// The first change that the bundle lacks.
@@ -179,6 +181,7 @@ impl BundleWriter {
             path: path.to_owned(),
             inode: written.ino(),
             log: written.len() - log_bytes..written.len(),
+            max_log_bytes: fastrand::u64(MAX_LOG_BYTES / 2..=MAX_LOG_BYTES) + header.metadata_bytes,
             index,
             header,
             next_version: changes.next_version,
@@ -227,7 +230,7 @@ impl BundleWriter {
 
     /// Whether a new bundle would be much smaller.
     pub(super) fn has_long_log(&self, root: &Sysroot) -> bool {
-        self.log.end - self.log.start > MAX_LOG_BYTES.max(self.header.metadata_bytes)
+        self.log.end - self.log.start > self.max_log_bytes
             && history::newest_base_file(root)
                 .is_some_and(|base| base.version > self.header.metadata_version)
     }
