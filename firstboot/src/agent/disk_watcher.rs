@@ -25,6 +25,9 @@ const RECONNECT_TIME: Duration = Duration::from_secs(30);
 /// meanwhile.
 const COPY_PATIENCE: Duration = Duration::from_mins(2);
 
+/// The same for copying that does make progress, which can take hours for a whole disk.
+const MAX_WAIT_FOR_COPYING: Duration = Duration::from_mins(5);
+
 #[derive(Default)]
 pub(super) struct DiskWatcher {
     faults: Vec<DiskFault>,
@@ -103,7 +106,7 @@ impl DiskWatcher {
 
         let needed_since = *self.needed_since.get_or_insert(now);
         let is_due = now >= needed_since + RECONNECT_TIME
-            && !is_copying
+            && (!is_copying || now >= needed_since + MAX_WAIT_FOR_COPYING)
             && self
                 .taken_back_at
                 .is_none_or(|last| now >= last + TAKE_BACK_INTERVAL);
@@ -158,6 +161,7 @@ mod tests {
             ([0; 6], 1),
             ([9, 7, 5, 3, 0, 0], 4),
             ([9, 7, 7, 8, 7, 7], 3),
+            ([9, 8, 7, 6, 5, 4], 5),
         ] {
             let mut watcher = DiskWatcher::default();
             watcher.faults.push(DiskFault {
