@@ -163,7 +163,7 @@ pub(crate) fn million_files(round: &mut SoakRound) -> Result<()> {
             "found {size} bytes of metadata, wanted those of a million files"
         );
         round.wait_until("the metalogger's download", |_| {
-            node.run("ls /var/lib/mfs/changelog_ml_back.1.mfs").is_ok()
+            node.run("ls /var/lib/mfs/metadata_ml.mfs.back.1").is_ok()
         })?;
     }
     round.wait_for_writers()?;
