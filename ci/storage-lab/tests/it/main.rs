@@ -1,8 +1,8 @@
 //! Tests of the patched MooseFS, and of the lab that they run in.
 
 mod background;
-mod clock;
 mod bad_packets;
+mod clock;
 mod connection;
 mod copies;
 mod images;
