@@ -95,7 +95,12 @@ impl Node {
         node.attach()?;
         if plan.allocated_in.is_some() {
             for disk in DISKS {
-                node.run("losetup", &[&"--direct-io=on", &node.device(disk)?])?;
+                let device = node.device(disk)?;
+                node.run("losetup", &[&"--direct-io=on", &device])?;
+                // Ceph then journals its small writes, and needs the fewest flushes for them.
+                let name = device.file_name().unwrap_or_default();
+                let queue = Path::new("/sys/block").join(name).join("queue");
+                fs::write(queue.join("rotational"), "1")?;
             }
         }
         node.restore_link()?;
