@@ -49,7 +49,7 @@ pub(super) fn fill(rack: &Rack, master: usize, writes: u64) -> Result<()> {
     let start = Instant::now();
     let log = rack.root_of(master)?.path(CURRENT_LOG);
     let mut log_bytes = 0;
-    let mut rotated_at_bytes = 0;
+    let mut longest_bytes = 0;
     let mut rotations = 0;
     let mut sent = 0;
     let overwrite = session.overwrite_requests(inode.parse()?)?;
@@ -59,14 +59,15 @@ pub(super) fn fill(rack: &Rack, master: usize, writes: u64) -> Result<()> {
 
         // The file is missing for a moment after a rotation.
         let bytes = log.metadata().map_or(0, |file| file.size());
-        if bytes < log_bytes {
-            rotations += 1;
-            rotated_at_bytes = log_bytes;
-        }
+        rotations += u32::from(bytes < log_bytes);
         log_bytes = bytes;
+        // The first log may be longer than the later ones.
+        if rotations > 0 {
+            longest_bytes = log_bytes.max(longest_bytes);
+        }
 
         // Right after a rotation, a takeover would have nothing to replay.
-        if rotations >= ENOUGH_ROTATIONS && log_bytes >= rotated_at_bytes / 2 {
+        if rotations >= ENOUGH_ROTATIONS && log_bytes >= longest_bytes / 2 {
             break;
         }
     }
