@@ -10,20 +10,20 @@ use storage_lab::Daemon::{Master, Mount};
 use crate::connection::{Connection, STATFS};
 
 const OPEN: u32 = 430;
-const FLOCK: u32 = 492;
-const POSIX_LOCK: u32 = 494;
+pub const FLOCK: u32 = 492;
+pub const POSIX_LOCK: u32 = 494;
 
-const GRANTED: Option<u8> = Some(0);
+pub const GRANTED: Option<u8> = Some(0);
 
 /// A session that has opened a file, and uses one kind of lock on it.
-struct LockClient {
-    connection: Connection,
+pub struct LockClient {
+    pub connection: Connection,
     kind: u32,
     inode: u32,
 }
 
 impl LockClient {
-    fn open(cluster: &Cluster, kind: u32, inode: u32) -> Result<Self> {
+    pub fn open(cluster: &Cluster, kind: u32, inode: u32) -> Result<Self> {
         const READ_AND_WRITE: u8 = 3;
 
         let mut connection = Connection::change_and_ask(cluster, "locker")?;
@@ -39,15 +39,15 @@ impl LockClient {
     }
 
     /// Asks for an exclusive lock, and returns the status unless the request has to wait.
-    fn lock(&mut self) -> Result<Option<u8>> {
+    pub fn lock(&mut self) -> Result<Option<u8>> {
         self.request(4, 2)
     }
 
-    fn unlock(&mut self) -> Result<Option<u8>> {
+    pub fn unlock(&mut self) -> Result<Option<u8>> {
         self.request(0, 0)
     }
 
-    fn request(&mut self, flock_command: u8, posix_type: u8) -> Result<Option<u8>> {
+    pub fn request(&mut self, flock_command: u8, posix_type: u8) -> Result<Option<u8>> {
         const POSIX_SET: u8 = 1;
 
         // The ids of the message, the file and the request, and an owner of 64 bits.
@@ -63,7 +63,7 @@ impl LockClient {
     }
 
     /// The answer about the lock, if it comes before that to a later question.
-    fn status(&mut self) -> Result<Option<u8>> {
+    pub fn status(&mut self) -> Result<Option<u8>> {
         self.connection.send(STATFS, &[0, 0, 0, 2])?;
         let (kind, answer) = self.connection.wait_for(&[self.kind + 1, STATFS + 1])?;
         if kind == STATFS + 1 {

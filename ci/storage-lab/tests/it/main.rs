@@ -16,6 +16,7 @@ mod patches;
 mod privileges;
 mod quorum;
 mod repair;
+mod replay;
 mod space;
 mod stopping;
 mod syncing;
