@@ -12,6 +12,7 @@ use storage_lab::{Node, output_of, wait_until};
 
 use crate::copies::{shell, start, write};
 use crate::master::lock_chunk;
+use crate::replay::{crash_and_replay, recent_changes};
 
 const HOURS: i32 = 3 * 3600;
 
@@ -139,4 +140,37 @@ fn a_step_of_the_clock_does_not_empty_the_trash() -> Result<()> {
     let log = fs::read_to_string(master.state(Master).join("changelog.0.mfs"))?;
     assert!(!log.contains("|EMPTYTRASH("));
     Ok(())
+}
+
+/// Shifts the clock by about `seconds`, and waits until the timers of a full minute have run.
+fn pass_a_full_minute(master: &Node, seconds: i32) -> Result<()> {
+    // Only after a step forward do the timers run at the very next full minute.
+    shift_clock(master, seconds - 120)?;
+    let second = i32::try_from(time_of(master)? % 60)?;
+    shift_clock(master, seconds + 55 - second)?;
+    wait_until("a full minute", || {
+        time_of(master).is_ok_and(|time| (1..55).contains(&(time % 60)))
+    })
+}
+
+#[test]
+fn inodes_that_a_step_of_the_clock_frees_are_replayed() -> Result<()> {
+    // The server keeps the inode of a deleted file for one day.
+    const DAYS: i32 = 3 * 86400;
+
+    let Some(cluster) = start(1)? else {
+        return Ok(());
+    };
+    let master = cluster.node(0);
+    // A save would spare the replay.
+    master.set(Master, "METADATA_SAVE_FREQ = 168")?;
+    master.reload(Master)?;
+    shell(master, "mkdir directory && rmdir directory")?;
+
+    pass_a_full_minute(master, -DAYS)?;
+    pass_a_full_minute(master, 0)?;
+    let log = recent_changes(master);
+    assert!(log.contains("|FREEINODES(86400):1,"), "{log}");
+
+    crash_and_replay(master)
 }

@@ -9,7 +9,7 @@ use storage_lab::Daemon::{Master, Mount};
 use storage_lab::{Cluster, Node};
 
 use crate::connection::{CLIENT_BLOB, Connection, REGISTER_CLIENT, STATFS};
-use crate::locks::{FLOCK, GRANTED, LockClient};
+use crate::locks::{FLOCK, GRANTED, LockClient, POSIX_LOCK};
 
 /// Starts a metadata server that has no client and one empty file, whose inode is returned.
 fn start() -> Result<Option<(Cluster, u32)>> {
@@ -27,6 +27,11 @@ fn start() -> Result<Option<(Cluster, u32)>> {
 pub fn recent_changes(node: &Node) -> String {
     let read = |name| fs::read_to_string(node.state(Master).join(name)).unwrap_or_default();
     read("changelog.1.mfs") + &read("changelog.0.mfs")
+}
+
+pub fn crash_and_replay(node: &Node) -> Result<()> {
+    node.kill(Master)?;
+    node.start(Master)
 }
 
 /// Closes the newest session as an unmount does, and returns its id.
@@ -86,4 +91,66 @@ fn a_log_that_names_a_closed_session_is_replayed() -> Result<()> {
     assert_eq!(holder.lock()?, GRANTED);
     let id = close_session(node, holder.connection)?;
     save_and_replay(node, &format!("FLOCK({inode},{id},1,U)"))
+}
+
+#[test]
+fn a_lock_that_a_waiter_inherits_is_replayed() -> Result<()> {
+    const OPEN_FILES: u32 = 700;
+
+    let Some((cluster, inode)) = start()? else {
+        return Ok(());
+    };
+    for kind in [FLOCK, POSIX_LOCK] {
+        let mut holder = LockClient::open(&cluster, kind, inode)?;
+        let mut waiter = LockClient::open(&cluster, kind, inode)?;
+        assert_eq!(holder.lock()?, GRANTED);
+        assert_eq!(waiter.lock()?, None);
+
+        holder.connection.send(OPEN_FILES, &[])?;
+        assert_eq!(holder.status()?, None);
+        assert_eq!(waiter.status()?, GRANTED);
+        crash_and_replay(cluster.node(0))?;
+        assert_eq!(LockClient::open(&cluster, kind, inode)?.lock()?, None);
+    }
+    Ok(())
+}
+
+#[test]
+fn a_flock_that_changes_its_type_is_replayed() -> Result<()> {
+    const TRY_SHARED: u8 = 1;
+    const TRY_EXCLUSIVE: u8 = 3;
+    const REFUSED: Option<u8> = Some(45);
+
+    let Some((cluster, inode)) = start()? else {
+        return Ok(());
+    };
+    let open = || LockClient::open(&cluster, FLOCK, inode);
+    let (mut first, mut second) = (open()?, open()?);
+    assert_eq!(first.lock()?, GRANTED);
+    assert_eq!(first.request(TRY_SHARED, 0)?, GRANTED);
+    assert_eq!(second.request(TRY_SHARED, 0)?, GRANTED);
+    assert_eq!(first.unlock()?, GRANTED);
+    assert_eq!(second.request(TRY_EXCLUSIVE, 0)?, GRANTED);
+
+    crash_and_replay(cluster.node(0))?;
+    assert_eq!(open()?.request(TRY_SHARED, 0)?, REFUSED);
+    Ok(())
+}
+
+#[test]
+fn a_late_end_of_a_write_is_replayed() -> Result<()> {
+    const WRITE_CHUNK_END: u32 = 436;
+
+    let Some((cluster, inode)) = start()? else {
+        return Ok(());
+    };
+    let node = cluster.node(0);
+    let mut writer = Connection::change_and_ask(&cluster, "writer")?;
+    writer.answer_to(STATFS)?;
+    // The message's id, chunk 1, the file, and its length. A deleted chunk leaves no trace, so
+    // one that never existed stands in for it.
+    let request = [2, 0, 1, inode, 0, 0].map(u32::to_be_bytes);
+    writer.send(WRITE_CHUNK_END, request.as_flattened())?;
+    writer.answer_to(WRITE_CHUNK_END)?;
+    crash_and_replay(node)
 }
