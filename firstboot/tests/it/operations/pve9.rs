@@ -219,5 +219,6 @@ fn the_local_disk_of_a_guest_that_has_left_another_node_is_synced() {
     std::fs::remove_file(node.path(disk)).unwrap();
     std::os::unix::fs::symlink("/dev/null", node.path(disk)).unwrap();
     let reply = obey(&node, &request);
-    assert!(reply.contains(&format!("syncing /{disk}")), "{reply}");
+    let wanted = format!("syncing {}", node.path(disk).display());
+    assert!(reply.contains(&wanted), "{reply}");
 }
