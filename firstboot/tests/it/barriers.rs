@@ -80,6 +80,19 @@ fn an_installed_node_gets_barriers_unless_the_administrator_has_turned_them_off(
 }
 
 #[test]
+fn a_type_that_the_administrator_has_set_back_stays() {
+    let node = Node::new("fresh-node", PINNED_FOUNDER);
+    mount_without_barriers(&node);
+    node.assert_exit(0, &["run"]);
+    assert_has_barriers(&node);
+
+    let edited = node.read("etc/fstab").replace("disk3 ext4", "disk3 ext3");
+    node.put("etc/fstab", &edited);
+    node.assert_exit(0, &["run"]);
+    assert_eq!(node.read("etc/fstab"), edited);
+}
+
+#[test]
 fn the_doctor_names_each_data_disk_that_the_old_ext3_driver_serves() {
     let node = Node::new("fresh-node", PINNED_FOUNDER);
     mount_without_barriers(&node);

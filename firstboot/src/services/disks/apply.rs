@@ -14,7 +14,7 @@ use cias_machine::install::preinstall::clear;
 use cias_platform::Platform;
 use cias_site::DataFilesystem;
 
-use super::driver::mount_type;
+use super::driver::{mount_type, record_types};
 use super::errors::ErrorTask;
 use super::fstab::Fstab;
 
@@ -151,6 +151,7 @@ pub(crate) fn mount_disks(system: &System, plan: &[PlannedDisk]) -> Result<Batch
             &system.root.path("/etc/fstab"),
             files::encode_lossless(fstab.text()),
         )?;
+        record_types(&system.root, &fstab)?;
     }
 
     for planned in ours().filter(|planned| !planned.is_mounted()) {

@@ -141,6 +141,7 @@ fn turn_on(system: &System) -> Result<Vec<String>> {
             fstab.set_type(point, DataFilesystem::Ext4);
         }
         files::rewrite(&root.path(FSTAB_FILE), files::encode_lossless(fstab.text()))?;
+        driver::record_types(root, &fstab)?;
     }
     Ok(warnings)
 }

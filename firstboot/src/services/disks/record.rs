@@ -30,6 +30,9 @@ pub(crate) struct DiskRecord {
     pub(crate) mounts: BTreeMap<String, MountState>,
     /// File systems of ours that were removed, and so are neither mounted nor formatted.
     pub(crate) removed_uuids: BTreeSet<String>,
+    /// The mount points that have had the type ext4 in fstab. Another type is the administrator's.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) given_to_ext4_driver: BTreeSet<String>,
 }
 
 impl DiskRecord {
