@@ -138,7 +138,7 @@ pub(super) fn evacuate_this_node(
     // The moves may have taken long, and a write goes on with one copy if the other is away.
     if has_moved && !is_forced {
         let has_copied = last_copies::ensure_copied(local_node)
-            .with_context(|| format!("{name} has handed over its work, but must stay on"))?;
+            .with_context(|| format!("{name} has handed over its work, but must stay on until `cias maintenance on` succeeds"))?;
         if has_copied && !done.steps.contains(&copied_line) {
             done.steps.push(copied_line);
         }
