@@ -8,11 +8,13 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use cias_election::founder::MachineId;
 use cias_election::master::defect::NodeDefect;
 use cias_election::master::state::ElectorPhase;
 use cias_election::master::wire::PeerStatus;
 
 use super::elector::view::ElectorView;
+use crate::services::keepalived::conf::MANUAL_SWITCH_PRIORITY;
 
 /// How long the cluster may be without a Master before a node that has stepped aside takes the role
 /// after all.
@@ -60,16 +62,34 @@ fn has_better_node(view: &ElectorView, defect: NodeDefect) -> bool {
         return false;
     }
 
-    let would_lead = |status: &PeerStatus| {
-        status.priority > 0
+    willing_successors(view).any(|(_, status)| status.defect < Some(defect))
+}
+
+/// The other voters that would take the role.
+fn willing_successors(view: &ElectorView) -> impl Iterator<Item = (MachineId, &PeerStatus)> {
+    view.reachable().filter(|(id, status)| {
+        *id != view.me
+            && view.is_voter(*id)
+            && status.priority > 0
             && !status.is_leaving
             && status.shutdown.is_none()
             && status.obstacle.is_none()
-    };
-    let mut others = view
+    })
+}
+
+/// The node to which a Master switches its role before it shuts down. That uses the priority of
+/// `cias switch`, so there is none while the administrator has given that priority to a node.
+pub(super) fn successor_at_shutdown(view: &ElectorView) -> Option<(MachineId, &PeerStatus)> {
+    let is_chosen_by_hand = view
         .reachable()
-        .filter(|(id, _)| *id != view.me && view.is_voter(*id));
-    others.any(|(_, status)| would_lead(status) && status.defect < Some(defect))
+        .any(|(_, status)| status.priority == MANUAL_SWITCH_PRIORITY);
+    if view.status.phase != ElectorPhase::Master || view.is_site_shutdown() || is_chosen_by_hand {
+        return None;
+    }
+
+    willing_successors(view)
+        .filter(|(_, status)| status.defect.is_none())
+        .max_by_key(|(_, status)| status.priority)
 }
 
 /// Decides whether this node steps aside, that is, gives the Master's role up and does not

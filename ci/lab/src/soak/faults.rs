@@ -530,7 +530,12 @@ fn shutdown(round: &mut SoakRound) -> Result<()> {
     round.shut_down(0)?;
     round.wait_until_healthy(count - 1)?;
     round.wait_for_writers()?;
+    for node in &round.nodes[1..] {
+        node.run("test ! -e /var/lib/cias/switched")?;
+    }
 
     round.boot(0)?;
-    check_former_master(round, 0, count)
+    check_former_master(round, 0, count)?;
+    round.nodes[0].run("grep 'takes the role, because this node shuts' /var/log/cias/*.log")?;
+    Ok(())
 }

@@ -1,7 +1,7 @@
-use cias_election::founder::MachineId;
 use cias_election::master::participant::ElectionPeer;
 use cias_election::master::state::ElectorPhase;
 use cias_election::master::voters::VoteWeights;
+use cias_election::master::wire::ShutdownScope;
 
 use super::NodeDefect::{DiskFull, DiskReadOnly, NoEtcPve, ServerHung, Unavailable};
 use super::*;
@@ -151,4 +151,36 @@ fn a_master_whose_last_handover_succeeded_hands_over_again() {
 
     let again = (150..600).find(|second| handover.update(&as_master(*second), Some(NoEtcPve)));
     assert_eq!(again, Some(180));
+}
+
+#[test]
+fn a_master_that_shuts_down_switches_to_the_best_node_that_stays() {
+    let [best, second] = [1, 2].map(|number| MachineId([number; 16]));
+    let successor = |change: fn(&mut PeerStatus, &mut PeerStatus)| {
+        let mut view = view(100, ElectorPhase::Master, &[None, None]);
+        let peer = &mut view.peers.get_mut(&best).unwrap().status;
+        peer.priority = 60;
+        peer.address = Some([10, 254, 1, 1].into());
+        change(&mut view.status, peer);
+        successor_at_shutdown(&view).map(|(id, _)| id)
+    };
+
+    assert_eq!(successor(|_, _| ()), Some(best));
+    assert_eq!(
+        successor(|_, peer| peer.defect = Some(DiskFull)),
+        Some(second)
+    );
+    assert_eq!(
+        successor(|_, peer| peer.shutdown = Some(ShutdownScope::Node)),
+        Some(second)
+    );
+    assert_eq!(
+        successor(|_, peer| peer.shutdown = Some(ShutdownScope::Site)),
+        None
+    );
+    assert_eq!(successor(|own, _| own.phase = ElectorPhase::Voter), None);
+    assert_eq!(
+        successor(|own, _| own.priority = MANUAL_SWITCH_PRIORITY),
+        None
+    );
 }
