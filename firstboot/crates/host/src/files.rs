@@ -276,12 +276,28 @@ pub fn remove(path: &Path) -> Result<()> {
 
 /// Renames a file within its file system, replacing any file at `to`.
 pub fn rename(from: &Path, to: &Path) -> Result<()> {
+    rename_unsynced(from, to)?;
+    sync_parent_dir(to)
+}
+
+/// Moves the files with these `names` from one directory to another, with one sync for all. A power
+/// cut may leave any of them unmoved.
+pub fn move_all(names: &[String], from: &Path, to: &Path) -> Result<()> {
+    for name in names {
+        rename_unsynced(&from.join(name), &to.join(name))?;
+    }
+    match names.last() {
+        Some(name) => sync_parent_dir(&to.join(name)),
+        None => Ok(()),
+    }
+}
+
+fn rename_unsynced(from: &Path, to: &Path) -> Result<()> {
     let shown = from.display();
     failpoint::hit(&format!("rename {shown} before"));
     std::fs::rename(from, to)
         .map_err(|error| classify_write_error(from, error))
         .with_context(|| format!("renaming {shown} to {}", to.display()))?;
-    sync_parent_dir(to)?;
     failpoint::hit(&format!("rename {shown} after"));
     Ok(())
 }

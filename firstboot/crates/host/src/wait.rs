@@ -10,7 +10,7 @@ use super::runner::Runner;
 pub const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// For waits that clients notice, such as the steps of a failover.
-pub(crate) const FAST_POLL_INTERVAL: Duration = Duration::from_millis(50);
+pub(crate) const FAST_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Polls a condition until it holds or a timeout expires, by the runner's clock.
 ///

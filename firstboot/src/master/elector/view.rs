@@ -29,7 +29,7 @@ use crate::state::role::{ELECTOR_VIEW_FILE, MAX_VIEW_AGE};
 pub(crate) const CALM_TICK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The shortest interval between two ticks, used while the Master's role is moving.
-const MIN_TICK_INTERVAL: Duration = Duration::from_millis(50);
+const MIN_TICK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A pause lasts this many times the CPU time of a tick, which leaves a slow machine's CPU to the
 /// takeover.
@@ -351,7 +351,8 @@ pub(crate) mod tests {
     fn while_the_role_moves_a_fast_node_ticks_often_and_a_slow_one_no_less_than_usual() {
         for (phase, cpu_time, wanted) in [
             (ElectorPhase::Master, 1, 500),
-            (ElectorPhase::TakingOver, 1, 50),
+            (ElectorPhase::TakingOver, 0, 20),
+            (ElectorPhase::TakingOver, 1, 30),
             (ElectorPhase::TakingOver, 10, 300),
             (ElectorPhase::Candidate, 10, 300),
             (ElectorPhase::Voter, 100, 500),

@@ -414,21 +414,20 @@ pub(crate) fn finish_replacement(root: &Sysroot) -> Result<()> {
     if let Some(label) = HistoryLabel::read_from(root, INCOMING_COMPLETE_DIR)? {
         let aside = root.path(&set_aside_dir(label.term));
         files::create_dir(&aside, 0o750)?;
-        for name in history_files(root)? {
-            files::rename(&data_path(root, &name), &aside.join(&name))?;
-        }
+        files::move_all(&history_files(root)?, &root.path(MFS_DATA_DIR), &aside)?;
         files::rename(
             &root.path(INCOMING_COMPLETE_DIR),
             &root.path(INCOMING_CLEARED_DIR),
         )?;
     }
 
-    for name in metadata::list_directory(root, INCOMING_CLEARED_DIR)? {
-        let new = root.path(INCOMING_CLEARED_DIR).join(&name);
-        files::set_owner(&new, account::daemon_account(root)?)?;
-        files::rename(&new, &data_path(root, &name))?;
+    let incoming = root.path(INCOMING_CLEARED_DIR);
+    let names = metadata::list_directory(root, INCOMING_CLEARED_DIR)?;
+    for name in &names {
+        files::set_owner(&incoming.join(name), account::daemon_account(root)?)?;
     }
-    files::remove_dir_all(&root.path(INCOMING_CLEARED_DIR))
+    files::move_all(&names, &incoming, &root.path(MFS_DATA_DIR))?;
+    files::remove_dir_all(&incoming)
 }
 
 /// The version that the metalogger of this node has reached.
