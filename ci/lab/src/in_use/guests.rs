@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context, Result, anyhow, ensure};
 use storage_lab::Drive;
@@ -22,6 +22,9 @@ const SPOTS_PER_CHUNK: u64 = 4;
 const TRANSACTION_WRITES: [u32; 10] = [1, 4, 2, 8, 1, 4, 2, 8, 1, 32];
 
 const REST_MILLIS: std::ops::Range<u64> = 100..500;
+
+/// A request that takes so long is printed with its time, to find its cause in the nodes' logs.
+const LOGGED_PAUSE: Duration = Duration::from_secs(1);
 
 /// Longer than any fault of the nemesis, and the recovery after it.
 const REQUEST_TIMEOUT: Duration = Duration::from_mins(20);
@@ -54,6 +57,7 @@ impl BusyGuests {
         for (number, &node) in nodes.iter().cycle().take(IMAGES).enumerate() {
             let longest_micros = Arc::default();
             let mut guest = BusyGuest {
+                node,
                 drive: open_image(rack, node, number)?,
                 chunks: fixture.chunks_per_image,
                 random: random.fork(),
@@ -157,6 +161,7 @@ fn check_image(rack: &Rack, writer: usize, number: usize, ledger: &Ledger) -> Re
 }
 
 struct BusyGuest {
+    node: usize,
     drive: Drive,
     chunks: u64,
     random: fastrand::Rng,
@@ -185,18 +190,18 @@ impl BusyGuest {
         for _ in 0..writes {
             let offset = self.draw_spot();
             let block = self.ledger.write(offset);
-            self.timed(|drive| drive.write(offset, &block))?;
+            self.timed("write", |drive| drive.write(offset, &block))?;
         }
         self.read_spot()?;
 
-        self.timed(Drive::flush)?;
+        self.timed("flush", Drive::flush)?;
         self.ledger.flush();
         Ok(())
     }
 
     fn read_spot(&mut self) -> Result<()> {
         let offset = self.draw_spot();
-        let block = self.timed(|drive| drive.read(offset, BLOCK_BYTES))?;
+        let block = self.timed("read", |drive| drive.read(offset, BLOCK_BYTES))?;
         self.ledger.check_own_read(offset, &block)
     }
 
@@ -204,10 +209,23 @@ impl BusyGuest {
         self.random.u64(..self.chunks * SPOTS_PER_CHUNK) * (CHUNK_BYTES / SPOTS_PER_CHUNK)
     }
 
-    fn timed<T>(&mut self, request: impl FnOnce(&mut Drive) -> io::Result<T>) -> Result<T> {
+    fn timed<T>(
+        &mut self,
+        kind: &str,
+        request: impl FnOnce(&mut Drive) -> io::Result<T>,
+    ) -> Result<T> {
         let start = Instant::now();
         let answer = request(&mut self.drive)?;
-        let micros = start.elapsed().as_micros().try_into()?;
+        let pause = start.elapsed();
+        if pause >= LOGGED_PAUSE {
+            let begin = humantime::format_rfc3339_millis(SystemTime::now() - pause);
+            eprintln!(
+                "lab: a {kind} on server {} has waited {pause:.1?}, from {begin}",
+                self.node
+            );
+        }
+
+        let micros = pause.as_micros().try_into()?;
         self.longest_micros.fetch_max(micros, Ordering::Relaxed);
         Ok(answer)
     }
