@@ -174,3 +174,24 @@ fn inodes_that_a_step_of_the_clock_frees_are_replayed() -> Result<()> {
 
     crash_and_replay(master)
 }
+
+#[test]
+fn a_step_of_the_clock_does_not_end_the_wait_for_a_chunkserver() -> Result<()> {
+    // The server forgets a chunkserver after seven days, in the fifth minute of every ten.
+    const DAYS: i32 = 8 * 86400;
+
+    let Some(cluster) = start(1)? else {
+        return Ok(());
+    };
+    let master = cluster.node(0);
+    cluster.node(1).kill(Chunkserver)?;
+    cluster.wait_for_chunkservers(0)?;
+
+    let second = i32::try_from(time_of(master)? % 600)?;
+    shift_clock(master, DAYS + 295 - second)?;
+    wait_until("the fifth minute", || {
+        time_of(master).is_ok_and(|time| time % 600 > 300)
+    })?;
+    assert!(!recent_changes(master).contains("|CSDBOP(1,"));
+    Ok(())
+}

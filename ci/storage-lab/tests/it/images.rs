@@ -1,7 +1,7 @@
 //! What VMs get from the mount: their own bytes, without needless waiting or work.
 
 mod discards;
-mod freshness;
+pub mod freshness;
 mod queues;
 mod reads;
 

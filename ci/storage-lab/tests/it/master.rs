@@ -63,9 +63,8 @@ fn is_write_accepted(client: &mut Connection, inode: u32) -> Result<bool> {
     Ok(!is_refused)
 }
 
-/// Asks to write the first chunk of `file`. Returns the connection, which has the chunk's lock if
-/// there is no refusal, and the answer without its id.
-fn ask_to_write(cluster: &Cluster, file: &str) -> Result<(Connection, Vec<u8>)> {
+/// Asks to write the first chunk of `file`, and does not wait for the answer.
+pub fn begin_write(cluster: &Cluster, file: &str) -> Result<Connection> {
     // Without this flag, the server refuses until it has added up the free space.
     const MAY_USE_RESERVE: u8 = 4;
 
@@ -74,6 +73,13 @@ fn ask_to_write(cluster: &Cluster, file: &str) -> Result<(Connection, Vec<u8>)> 
     let request = [head.as_flattened(), &[MAY_USE_RESERVE]].concat();
     let mut client = Connection::change_and_ask(cluster, "writer")?;
     client.send(WRITE_CHUNK, &request)?;
+    Ok(client)
+}
+
+/// Asks to write the first chunk of `file`. Returns the connection, which has the chunk's lock if
+/// there is no refusal, and the answer without its id.
+pub fn ask_to_write(cluster: &Cluster, file: &str) -> Result<(Connection, Vec<u8>)> {
+    let mut client = begin_write(cluster, file)?;
     let answer = client.answer_to(WRITE_CHUNK)?.split_off(4);
     Ok((client, answer))
 }
@@ -278,5 +284,21 @@ fn the_authentication_code_is_not_told_like_other_settings() -> Result<()> {
     let mut query = Connection::open(cluster.node(0), CLIENT_PORT)?;
     assert_eq!(query.setting("WORKING_USER")?, "root");
     assert_eq!(query.setting("AUTH_CODE")?, "");
+    Ok(())
+}
+
+#[test]
+fn a_write_over_the_quota_leaves_no_lock() -> Result<()> {
+    let Some(cluster) = crate::copies::start(1)? else {
+        return Ok(());
+    };
+    let node = cluster.node(0);
+    node.run("mfssetquota", &[&"-L4", &node.mount()])?;
+    assert!(shell(node, &write("file", "excess")).is_err());
+
+    // The answer to this change comes when all earlier ones are in the log.
+    shell(node, "chmod 600 file")?;
+    let log = crate::replay::recent_changes(node);
+    assert!(log.rfind("|UNLOCK(") > log.rfind("|WRITE("), "{log}");
     Ok(())
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::Result;
 use nix::fcntl::OFlag;
 use nix::sys::statvfs::statvfs;
-use storage_lab::Daemon::{Master, Mount};
+use storage_lab::Daemon::{Chunkserver, Master, Mount};
 use storage_lab::{Node, wait_until};
 
 use super::{CHUNK, IMAGE_BYTES, PAGE, create_image};
@@ -20,7 +20,7 @@ const LEASE: Duration = Duration::from_millis(250);
 struct Page([u8; PAGE]);
 
 /// The first byte of the page at `offset`, or `None` at the end of the file.
-fn read_byte(file: &File, offset: u64) -> Result<Option<u8>> {
+pub fn read_byte(file: &File, offset: u64) -> Result<Option<u8>> {
     let mut page = Page([0; PAGE]);
     let length = file.read_at(&mut page.0, offset)?;
     Ok(page.0[..length].first().copied())
@@ -34,11 +34,18 @@ fn write_flushed(node: &Node, offset: u64, byte: u8) -> Result<()> {
     Ok(file.sync_data()?)
 }
 
-fn open_direct(node: &Node) -> Result<File> {
+pub fn open_direct(node: &Node) -> Result<File> {
     Ok(File::options()
         .read(true)
         .custom_flags(OFlag::O_DIRECT.bits())
         .open(node.mount().join("disk"))?)
+}
+
+/// How many requests for attributes or for a chunk a mount has sent, by strace's lines.
+fn questions_in(trace: &str) -> usize {
+    const GETATTR: &str = r#""\x00\x00\x01\x98"#;
+    const READ_CHUNK: &str = r#""\x00\x00\x01\xb0"#;
+    trace.matches(GETATTR).count() + trace.matches(READ_CHUNK).count()
 }
 
 #[test]
@@ -52,8 +59,12 @@ fn a_direct_read_needs_no_notice_to_see_what_another_node_has_flushed() -> Resul
     let Some(plan) = crate::plan(2) else {
         return Ok(());
     };
-    let cluster = plan.setting(Mount, "mfsattrcacheto=600").start()?;
+    let cluster = plan
+        .daemons(1, &[Chunkserver])
+        .setting(Mount, "mfsattrcacheto=600")
+        .start()?;
     let (source, target) = (cluster.node(0), cluster.node(1));
+    target.start_under(Mount, &["strace", "-Dfqqxx", "--trace=write,connect"])?;
     create_image(source, "disk", &[1; PAGE])?;
     let [image, snapshot] = ["disk", "snapshot"].map(|name| source.mount().join(name));
     source.run("mfsmakesnapshot", &[&image, &snapshot])?;
@@ -63,6 +74,7 @@ fn a_direct_read_needs_no_notice_to_see_what_another_node_has_flushed() -> Resul
         assert_eq!(read_byte(&file, offset)?, old);
     }
 
+    let earlier = target.log(Mount).len();
     let rule = format!("to {} sport 9421 blackhole", target.address());
     source.run("sh", &[&"-c", &format!("ip rule add {rule}")])?;
     for offset in OFFSETS {
@@ -70,12 +82,17 @@ fn a_direct_read_needs_no_notice_to_see_what_another_node_has_flushed() -> Resul
     }
     std::thread::sleep(LEASE);
 
-    // A read that does not wait for the Master has time to return its old byte.
     std::thread::scope(|scope| {
         let file = &file;
         let readers = OFFSETS.map(|offset| scope.spawn(move || read_byte(file, offset).ok()));
-        std::thread::sleep(LEASE);
+        let waited = wait_until("each read to end or to ask the Master", || {
+            let trace = &target.log(Mount)[earlier..];
+            let ended = readers.iter().filter(|reader| reader.is_finished());
+            // A mount that has given its connection up can ask nothing.
+            ended.count() + questions_in(trace) >= readers.len() || trace.contains("htons(9421)")
+        });
         source.run("sh", &[&"-c", &format!("ip rule delete {rule}")])?;
+        waited?;
         let found = readers.map(|reader| reader.join().ok().flatten().flatten());
         assert_eq!(found, [Some(2); 4]);
         Ok(())
@@ -160,5 +177,32 @@ fn a_mount_that_was_disconnected_serves_no_old_buffer() -> Result<()> {
     statvfs(&target.mount())?;
 
     assert_eq!(read_byte(&file, 0)?, Some(2));
+    Ok(())
+}
+
+#[test]
+fn a_writer_sees_that_another_node_has_truncated_the_file() -> Result<()> {
+    let Some(plan) = crate::plan(2) else {
+        return Ok(());
+    };
+    let cluster = plan.start()?;
+    let (writer, other) = (cluster.node(0), cluster.node(1));
+    create_image(writer, "disk", &[1; 2 * PAGE])?;
+    let open = |node: &Node| File::options().write(true).open(node.mount().join("disk"));
+    let (written, direct) = (open(writer)?, open_direct(writer)?);
+
+    // The Master sends different notices for the end of a chunk and for its middle.
+    for length in [CHUNK, PAGE as u64] {
+        written.write_all_at(&[2; PAGE], length)?;
+        written.sync_data()?;
+        assert_eq!(read_byte(&direct, length)?, Some(2));
+
+        open(other)?.set_len(length)?;
+        std::thread::sleep(LEASE);
+        assert_eq!(read_byte(&direct, length)?, None);
+        wait_until("the new length", || {
+            written.metadata().is_ok_and(|file| file.len() == length)
+        })?;
+    }
     Ok(())
 }
