@@ -43,7 +43,7 @@ pub struct WorkloadRunner {
 struct StoredImage {
     /// How many requests it has had.
     position: AtomicU64,
-    /// The chunks that filling it has made.
+    /// The chunks that creating and filling it have made.
     chunk_ids: BTreeSet<String>,
 }
 
@@ -124,13 +124,14 @@ impl WorkloadRunner {
 
     /// Creates the queue's image, and fills it unless the queue does that.
     fn create_image(&self, name: &str, queue: Queue) -> Result<StoredImage> {
+        // `qemu-img create` already writes to the first chunk.
+        let earlier_chunks = self.contender.chunk_ids();
         self.contender
             .create_image(GUESTS_NODE, name, queue.image.bytes())?;
         if queue.pattern == Pattern::SequentialWrite {
             return Ok(StoredImage::default());
         }
 
-        let earlier_chunks = self.contender.chunk_ids();
         let mut drive = self.contender.open_image(GUESTS_NODE, name, 1)?.remove(0);
         for range in queue.image.data_ranges() {
             for offset in range.step_by(usize::try_from(MIB)?) {
