@@ -3,7 +3,7 @@
 use std::fs;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, bail, ensure};
 use storage_lab::Daemon::{Chunkserver, Master, Mount};
 use storage_lab::{Cluster, Drive, Node, wait_until};
 
@@ -120,6 +120,46 @@ fn writers_that_each_flush_share_their_syncs() -> Result<()> {
         assert!(found == flushed || found == newest, "{found:?} {flushed:?}");
     }
     Ok(())
+}
+
+#[test]
+fn blocks_that_are_ready_together_share_their_syncs_on_each_copy() -> Result<()> {
+    /// Two whole blocks, and the start of a third.
+    const LENGTH: usize = MIB / 8 + PAGE;
+    const SYNCS_PER_BATCH: u64 = 2;
+
+    let Some(plan) = crate::plan(2) else {
+        return Ok(());
+    };
+    let cluster = plan.start()?;
+    let node = cluster.node(0);
+    create_image(node, "disk.raw", &vec![1; LENGTH])?;
+    node.stop(Mount)?;
+    let slow_sender = "strace -Dfqq --seccomp-bpf --trace=writev -einject=writev:delay_enter=20ms";
+    node.start_under(Mount, &slow_sender.split(' ').collect::<Vec<_>>())?;
+    let [mut drive] = open_queue(node, "disk.raw")?;
+    let syncs = || anyhow::Ok(node.data_flushes()? + cluster.node(1).data_flushes()?);
+
+    // A probe of a disk, or a stall of the machine, can add syncs to a round.
+    let mut counts = Vec::new();
+    for seed in 0..20 {
+        let data = noise(seed, LENGTH);
+        let has_last_page = |copy: &Node| {
+            let chunk = fs::read(&copy.chunk_files()[0]).unwrap_or_default();
+            chunk.chunks(PAGE).any(|page| data.ends_with(page))
+        };
+        let before = syncs()?;
+        drive.write(0, &data)?;
+        // An earlier flush would hurry the last block.
+        wait_until("both copies", || cluster.nodes().iter().all(has_last_page))?;
+        drive.flush()?;
+
+        counts.push(syncs()? - before);
+        if counts.contains(&(2 * SYNCS_PER_BATCH)) {
+            return Ok(());
+        }
+    }
+    bail!("the rounds took {counts:?} syncs")
 }
 
 #[test]
