@@ -151,7 +151,6 @@ pub(crate) fn mount_disks(system: &System, plan: &[PlannedDisk]) -> Result<Batch
             &system.root.path("/etc/fstab"),
             files::encode_lossless(fstab.text()),
         )?;
-        record_types(&system.root, &fstab)?;
     }
 
     for planned in ours().filter(|planned| !planned.is_mounted()) {
@@ -162,6 +161,7 @@ pub(crate) fn mount_disks(system: &System, plan: &[PlannedDisk]) -> Result<Batch
             outcome.record_failure(planned, &format!("mounted at {mount_point}"), error);
         }
     }
+    record_types(&system.root, &fstab)?;
     Ok(outcome)
 }
 
