@@ -19,6 +19,7 @@ mod rpc;
 pub mod services;
 mod shutdown;
 pub(crate) mod step_down;
+mod succession;
 pub(crate) mod switch;
 pub(crate) mod thaw;
 pub(crate) mod transitions;

@@ -26,6 +26,7 @@ enum Request {
     /// unlock chunks, and the sessions.
     Metadata,
     Manual(bool),
+    TakeRole,
     Guests(MachineId),
     Dead(String),
     /// Followed by a stream with the plan that the administrator has confirmed.
@@ -44,6 +45,9 @@ pub(crate) trait Handler {
 
     /// Gives keepalived the priority that beats all other nodes, or its own priority back.
     fn set_manual_priority(&self, is_manual: bool) -> Result<()>;
+
+    /// Takes over from a Master that shuts down.
+    fn take_role(&self) -> Result<()>;
 
     /// On the Master: which guests belong to `node`.
     fn guest_ownership(&self, node: MachineId) -> Result<OwnershipReply>;
@@ -68,6 +72,7 @@ pub(crate) fn serve(handler: &impl Handler, channel: &mut RpcChannel) -> Result<
             Err(error) => reply::<MetadataSummary>(channel, Err(error)),
         },
         Request::Manual(is_manual) => reply(channel, handler.set_manual_priority(is_manual)),
+        Request::TakeRole => reply(channel, handler.take_role()),
         Request::Guests(node) => reply(channel, handler.guest_ownership(node)),
         Request::Dead(name) => reply(channel, handler.declare_dead(&name, None)),
         Request::DeadWithPlan(name) => {
@@ -127,6 +132,10 @@ impl<'a> Client<'a> {
 
     pub(crate) fn set_manual_priority(mut self, is_manual: bool) -> Result<()> {
         self.call(&Request::Manual(is_manual))
+    }
+
+    pub(crate) fn take_role(mut self) -> Result<()> {
+        self.call(&Request::TakeRole)
     }
 
     pub(crate) fn guest_ownership(mut self, node: MachineId) -> Result<OwnershipReply> {

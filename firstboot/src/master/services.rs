@@ -7,7 +7,7 @@ use cias_host::system::{Sysroot, System};
 use cias_platform::command;
 use cias_platform::init::{self, ServiceAction};
 
-use super::{founder_address, shutdown, switch, wan_route};
+use super::{founder_address, shutdown, succession, wan_route};
 use crate::cluster::enrol;
 use crate::services::recovery::copier;
 use crate::services::{keepalived, moosefs};
@@ -46,7 +46,7 @@ fn stop_steps(reason: StopReason) -> &'static [StopStep] {
         ],
         StopReason::Removed => &[stop_cluster_services],
         StopReason::Shutdown => &[
-            switch::switch_before_shutdown,
+            succession::hand_over,
             moosefs::shutdown::stop_storage,
             shutdown::give_vote_back,
             moosefs::shutdown::stop_metalogger,

@@ -1,5 +1,4 @@
-//! Moves the Master role on purpose: `cias switch`, `cias release`, `cias promote --alone`, and
-//! before a shutdown.
+//! Moves the Master role by hand: `cias switch`, `cias release` and `cias promote --alone`.
 
 use std::io::BufRead;
 use std::net::SocketAddrV4;
@@ -17,7 +16,7 @@ use cias_platform::command;
 use cias_site::{Site, installed};
 
 use super::elector::view::{ElectorView, PROMOTE_ALONE_REQUEST};
-use super::{MASTER_LOG, fitness, role, rpc};
+use super::{MASTER_LOG, role, rpc};
 use crate::cluster::networks::links;
 use crate::cluster::{ledger_store, mismatch};
 use crate::services::keepalived::conf::MANUAL_SWITCH_PRIORITY;
@@ -25,9 +24,6 @@ use crate::services::moosefs::{self, detect};
 use crate::state::role::is_voting;
 
 const TAKEOVER_TIMEOUT: Duration = Duration::from_mins(5);
-
-/// How long a shutdown waits for each step of a switch. A battery may be running out.
-const SHUTDOWN_SWITCH_TIMEOUT: Duration = Duration::from_secs(15);
 
 fn refused(why: &str) -> anyhow::Error {
     ErrorClass::Refused.error(format!(
@@ -92,10 +88,10 @@ pub(crate) fn switch(root: &Sysroot, node: Option<&str>, is_forced: bool) -> Res
 
         reset_manual_priorities(&site, &view)?;
         log::info!("switch: {name} takes the addresses, and then the metadata");
-        set_manual_priority(&site, target, true, TAKEOVER_TIMEOUT)?;
-        if let Err(error) = wait_for_takeover(system, id, name, TAKEOVER_TIMEOUT) {
+        set_manual_priority(&site, target, true)?;
+        if let Err(error) = wait_for_takeover(system, id, name) {
             // A node that cannot take over must not keep taking the addresses from one that can.
-            if let Err(reset_error) = set_manual_priority(&site, target, false, TAKEOVER_TIMEOUT) {
+            if let Err(reset_error) = set_manual_priority(&site, target, false) {
                 log::warn!("switch: {name} keeps its raised priority: {reset_error:#}");
             }
             return Err(error);
@@ -104,30 +100,6 @@ pub(crate) fn switch(root: &Sysroot, node: Option<&str>, is_forced: bool) -> Res
             "{name} is the Master, and takes the role back after a failure until `cias release`"
         ))
     })
-}
-
-/// Switches the role of a Master that shuts down to another node. Otherwise guests would wait while
-/// the metadata server exits, and again until keepalived has noticed that.
-pub(super) fn switch_before_shutdown(system: &System) -> Result<()> {
-    let Some(view) = ElectorView::read_fresh(&system.root) else {
-        return Ok(());
-    };
-    let Some((id, successor)) = fitness::successor_at_shutdown(&view) else {
-        return Ok(());
-    };
-
-    let site = installed::load(&system.root)?;
-    let name = &successor.name;
-    let set_priority =
-        |is_manual| set_manual_priority(&site, successor, is_manual, SHUTDOWN_SWITCH_TIMEOUT);
-    log::info!("switch: {name} takes the role, because this node shuts down");
-    let switched = set_priority(true)
-        .and_then(|()| wait_for_takeover(system, id, name, SHUTDOWN_SWITCH_TIMEOUT));
-    if let Err(error) = switched {
-        log::warn!("switch: an election chooses the next Master instead: {error:#}");
-    }
-    set_priority(false)
-        .with_context(|| format!("{name} may keep a raised priority until `cias release`"))
 }
 
 /// Why the node `id` cannot get the role, not even with `--force`.
@@ -239,22 +211,17 @@ fn objections_to_switch(
 }
 
 /// Gives the keepalived of `target` the priority that beats all others, or its own priority back.
-fn set_manual_priority(
-    site: &Site,
-    target: &PeerStatus,
-    is_manual: bool,
-    timeout: Duration,
-) -> Result<()> {
+fn set_manual_priority(site: &Site, target: &PeerStatus, is_manual: bool) -> Result<()> {
     let address = target.address.context("a witness has no keepalived")?;
-    rpc::Client::connect(address, &site.secrets.key, &|waited| waited < timeout)?
+    rpc::Client::connect(address, &site.secrets.key, &|_| true)?
         .set_manual_priority(is_manual)
         .with_context(|| format!("setting keepalived up on {}", target.name))
 }
 
 /// Waits for the end of the next takeover by the node `id`. Fails unless it succeeds.
-fn wait_for_takeover(system: &System, id: MachineId, name: &str, timeout: Duration) -> Result<()> {
+fn wait_for_takeover(system: &System, id: MachineId, name: &str) -> Result<()> {
     let mut has_begun = false;
-    let has_succeeded = Wait::new(system.runner, timeout).until_some(|| {
+    let has_succeeded = Wait::new(system.runner, TAKEOVER_TIMEOUT).until_some(|| {
         let Some(view) = ElectorView::read_fresh(&system.root) else {
             return Ok(None);
         };
@@ -284,7 +251,7 @@ fn reset_manual_priorities<'v>(site: &Site, view: &'v ElectorView) -> Result<Vec
     let mut released = Vec::new();
     for (_, status) in view.reachable() {
         if status.priority == MANUAL_SWITCH_PRIORITY {
-            set_manual_priority(site, status, false, TAKEOVER_TIMEOUT)?;
+            set_manual_priority(site, status, false)?;
             released.push(status.name.as_str());
         }
     }
@@ -335,10 +302,10 @@ pub(crate) fn promote_alone(root: &Sysroot, mut input: impl BufRead) -> Result<S
         // The prompt may have been open for a long time.
         let view = view_if_promotable(root)?;
         if view.status.priority == 0 {
-            set_manual_priority(&site, &view.status, true, TAKEOVER_TIMEOUT)?;
+            set_manual_priority(&site, &view.status, true)?;
         }
         files::write(&root.path(PROMOTE_ALONE_REQUEST), "", 0o644)?;
-        wait_for_takeover(system, view.me, "this node", TAKEOVER_TIMEOUT)?;
+        wait_for_takeover(system, view.me, "this node")?;
         Ok("this node is the Master; each node that returns gets its vote back".to_owned())
     })
 }

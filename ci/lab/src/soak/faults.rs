@@ -531,11 +531,11 @@ fn shutdown(round: &mut SoakRound) -> Result<()> {
     round.wait_until_healthy(count - 1)?;
     round.wait_for_writers()?;
     for node in &round.nodes[1..] {
-        node.run("test ! -e /var/lib/cias/switched")?;
+        node.run("grep nopreempt /etc/keepalived/keepalived.conf")?;
     }
 
     round.boot(0)?;
     check_former_master(round, 0, count)?;
-    round.nodes[0].run("grep 'takes the role, because this node shuts' /var/log/cias/*.log")?;
+    round.nodes[0].run("grep 'has taken the role, because this node shuts' /var/log/cias/*.log")?;
     Ok(())
 }

@@ -36,7 +36,7 @@ use crate::master::guests::opt_out::OptedOutNodes;
 use crate::master::guests::takeover::{self, ReasonToLeave, TakeoverCandidate, TakeoverDecision};
 use crate::master::guests::{absence, restore, site_maintenance, taken_from};
 use crate::services::gateway;
-use crate::services::keepalived::conf::MANUAL_SWITCH_PRIORITY;
+use crate::services::keepalived::step::MANUAL_SWITCH_MARKER;
 use crate::services::moosefs::history::FIRST_TERM;
 
 /// What the Master has already done. If this is lost in a restart, steps are merely tried and
@@ -437,7 +437,7 @@ fn locate_gateway<'v>(manager: &FailoverManager, view: &'v ElectorView) -> Optio
         .find(|(_, heartbeat)| heartbeat.has_lease && heartbeat.guests.contains(&id))?;
 
     let is_automatic = site.guests.restarts_elsewhere() && !site_maintenance::may_be_active(root);
-    (is_automatic || view.status.priority == MANUAL_SWITCH_PRIORITY).then_some((id, &host.name))
+    (is_automatic || root.exists(MANUAL_SWITCH_MARKER)).then_some((id, &host.name))
 }
 
 /// Will this new Master soon have something to report about guests?

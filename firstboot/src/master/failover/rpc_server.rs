@@ -14,7 +14,7 @@ use super::{FailoverManager, guest_takeover, lock, stop_metadata_server};
 use crate::master::channel::RpcChannel;
 use crate::master::elector::view::ElectorView;
 use crate::master::guests::ownership_check::OwnershipReply;
-use crate::master::rpc;
+use crate::master::{rpc, succession};
 use crate::services::keepalived::step::ConfigureKeepalived;
 use crate::services::moosefs::history::{self, LocalMetadata};
 
@@ -91,6 +91,10 @@ impl rpc::Handler for FailoverManager {
     fn set_manual_priority(&self, is_manual: bool) -> Result<()> {
         let keepalived = ConfigureKeepalived::new(&self.node.site, &self.node.identity);
         self.with_log(|system| keepalived.set_manual(system, is_manual))
+    }
+
+    fn take_role(&self) -> Result<()> {
+        self.with_log(|system| succession::take_role(system, &self.node))
     }
 
     fn guest_ownership(&self, node: MachineId) -> Result<OwnershipReply> {

@@ -16,6 +16,9 @@ use crate::services::moosefs::history;
 /// How long the server may take to save the metadata.
 const SAVE_TIMEOUT: Duration = Duration::from_mins(1);
 
+/// A change log that has not grown for so long counts as complete.
+const LOG_QUIET_TIME: Duration = Duration::from_millis(50);
+
 /// Stops the metadata server, cleanly if that is possible and safe.
 pub(super) fn stop_metadata_server(system: &System, dialect: &dyn Dialect) -> Result<()> {
     let root = &system.root;
@@ -62,7 +65,10 @@ fn stop_server_and_log_writer(system: &System) -> Result<()> {
         previous_version = version;
         Ok(is_unchanged)
     };
-    if Wait::fast(system.runner, SECOND).until(is_idle)? {
+    if Wait::new(system.runner, SECOND)
+        .every(LOG_QUIET_TIME)
+        .until(is_idle)?
+    {
         // Either process may have exited just now.
         let _ = kill(server, Signal::SIGTERM).and_then(|()| kill(writer, Signal::SIGKILL));
     }

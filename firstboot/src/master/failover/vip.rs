@@ -12,9 +12,10 @@ use cias_site::NetworkConfig;
 use super::FailoverManager;
 use crate::cluster::address_conflict;
 use crate::master::elector::view::{CALM_TICK_INTERVAL, ElectorView};
-use crate::master::keepalived_repair;
+use crate::master::{keepalived_repair, succession};
 use crate::services::keepalived::BRIDGE;
 use crate::services::keepalived::service::{self, KeepalivedState};
+use crate::services::keepalived::step::SUCCESSION_MARKER;
 
 /// This file exists while the failover manager keeps keepalived stopped. A keepalived that the
 /// administrator has stopped is not started again.
@@ -26,6 +27,11 @@ const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Runs until the process must exit. Also logs each change of the election daemon's state.
 pub(super) fn run(manager: &FailoverManager) {
+    if manager.node.root.exists(SUCCESSION_MARKER) {
+        // An error is logged, and the next `cias run` writes the configuration again.
+        let _ = manager.with_log(|system| succession::reset_priority(system, &manager.node));
+    }
+
     let mut announcer = Announcer::default();
     let mut logged_state = String::new();
     let mut priority_raised_at = Duration::ZERO;

@@ -37,6 +37,9 @@ const SECRETS_DIR: &str = "/etc/cias";
 /// This file exists from `cias switch` to this node until `cias release`.
 pub(crate) const MANUAL_SWITCH_MARKER: &str = "/var/lib/cias/switched";
 
+/// This file exists while this node takes the role from a Master that shuts down.
+pub(crate) const SUCCESSION_MARKER: &str = "/run/cias/succeeding";
+
 pub(crate) struct ConfigureKeepalived {
     site: Site,
     identity: NodeIdentity,
@@ -190,8 +193,17 @@ impl ConfigureKeepalived {
 
     /// Makes this node preempt any other, or gives it its normal priority back.
     pub(crate) fn set_manual(&self, system: &System, is_manual: bool) -> Result<()> {
-        let path = system.root.path(MANUAL_SWITCH_MARKER);
-        if is_manual {
+        self.set_marker(system, MANUAL_SWITCH_MARKER, is_manual)
+    }
+
+    /// Like [`Self::set_manual`], but only until the next boot.
+    pub(crate) fn set_succeeding(&self, system: &System, is_succeeding: bool) -> Result<()> {
+        self.set_marker(system, SUCCESSION_MARKER, is_succeeding)
+    }
+
+    fn set_marker(&self, system: &System, marker: &str, is_set: bool) -> Result<()> {
+        let path = system.root.path(marker);
+        if is_set {
             files::write(&path, "", 0o644)?;
         } else {
             files::remove(&path)?;
@@ -218,7 +230,7 @@ impl ConfigureKeepalived {
         if mismatch::excludes_failover(&system.root) {
             return Ok(None);
         }
-        if system.root.exists(MANUAL_SWITCH_MARKER) {
+        if system.root.exists(MANUAL_SWITCH_MARKER) || system.root.exists(SUCCESSION_MARKER) {
             return Ok(Some(self.render_config(&system.root, VrrpMode::Manual)?));
         }
 

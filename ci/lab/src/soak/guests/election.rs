@@ -137,7 +137,8 @@ pub(crate) fn founder_boots_alone(round: &mut SoakRound) -> Result<()> {
 /// All nodes are shut down at once. The site starts again without its last Master.
 pub(crate) fn site_shutdown(round: &mut SoakRound) -> Result<()> {
     round.stop_writers();
-    for node in &round.nodes {
+    // The Master comes last, or it might still hand its role over.
+    for node in round.nodes.iter().rev() {
         node.run("poweroff")?;
     }
     for index in 0..3 {

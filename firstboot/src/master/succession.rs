@@ -1,0 +1,81 @@
+//! A Master that shuts down first switches its role to another node. Otherwise guests would wait
+//! while the metadata server exits, and again until keepalived has noticed that.
+//!
+//! The successor raises and resets its own priority, because the Master may lose power meanwhile.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use cias_election::master::state::ElectorPhase;
+use cias_election::master::wire::PeerStatus;
+use cias_host::system::System;
+use cias_host::wait::Wait;
+use cias_site::installed;
+
+use super::daemon::VotingNode;
+use super::elector::view::ElectorView;
+use super::guests::processes;
+use super::{fitness, rpc};
+use crate::services::keepalived::step::ConfigureKeepalived;
+
+/// How long a shutdown waits for a takeover. A battery may be running out.
+const SUCCESSION_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// The first step of each node's shutdown. It also waits for any other takeover that is under way,
+/// because the unmount that follows drops pending writes if there is no Master.
+pub(super) fn hand_over(system: &System) -> Result<()> {
+    // A new Master would fetch a running gateway VM while this node's storage stops.
+    let runs_guests = !processes::running(&system.root).is_empty();
+    if let Some(view) = ElectorView::read_fresh(&system.root)
+        && !runs_guests
+        && let Some((_, successor)) = fitness::successor_at_shutdown(&view)
+    {
+        let name = &successor.name;
+        match ask_to_take_over(system, successor) {
+            Ok(()) => log::info!("{name} has taken the role, because this node shuts down"),
+            Err(error) => log::info!("{name} has not taken the Master's role: {error:#}"),
+        }
+    }
+
+    let is_taking_over = |view: ElectorView| {
+        view.reachable()
+            .any(|(id, status)| id != view.me && status.phase == ElectorPhase::TakingOver)
+    };
+    Wait::new(system.runner, SUCCESSION_TIMEOUT)
+        .until(|| Ok(!ElectorView::read_fresh(&system.root).is_some_and(is_taking_over)))?;
+    Ok(())
+}
+
+/// Releases up to 0.3.0 close the connection.
+fn ask_to_take_over(system: &System, successor: &PeerStatus) -> Result<()> {
+    let site = installed::load(&system.root)?;
+    let address = successor.address.context("a witness has no keepalived")?;
+    let keep_waiting = |waited| waited < SUCCESSION_TIMEOUT;
+    rpc::Client::connect(address, &site.secrets.key, &keep_waiting)?.take_role()
+}
+
+/// On the successor: preempts the Master, and returns once this node serves.
+pub(super) fn take_role(system: &System, node: &VotingNode) -> Result<()> {
+    let outcome = || match ElectorView::read_fresh(&system.root) {
+        Some(view) if view.is_master => Ok(Some(true)),
+        Some(view) if view.status.shutdown.is_some() => Ok(Some(false)),
+        _ => Ok(None),
+    };
+    ensure!(outcome()? != Some(false), "the successor shuts down too");
+
+    let is_master = ConfigureKeepalived::new(&node.site, &node.identity)
+        .set_succeeding(system, true)
+        .and_then(|()| Wait::new(system.runner, SUCCESSION_TIMEOUT).until_some(outcome));
+
+    reset_priority(system, node)?;
+    ensure!(
+        is_master? == Some(true),
+        "the takeover is slow, or the successor shuts down too"
+    );
+    Ok(())
+}
+
+/// Ends the preemption of [`take_role`], also after that was interrupted.
+pub(super) fn reset_priority(system: &System, node: &VotingNode) -> Result<()> {
+    ConfigureKeepalived::new(&node.site, &node.identity).set_succeeding(system, false)
+}
