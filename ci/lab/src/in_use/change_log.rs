@@ -23,6 +23,8 @@ const ENOUGH_ROTATIONS: u32 = 7;
 
 const WRITES_PER_BATCH: u64 = 500;
 
+const ANSWER_TIMEOUT: Duration = Duration::from_mins(1);
+
 /// The types of the requests. That of a reply is one higher.
 const REGISTER: u32 = 400;
 const WRITE_CHUNK: u32 = 434;
@@ -88,7 +90,7 @@ impl MountSession {
     /// The password is empty if the storage is open.
     fn log_in(stream: TcpStream, password: &str) -> Result<Self> {
         stream.set_nodelay(true)?;
-        stream.set_read_timeout(Some(wait::scaled(Duration::from_mins(1))))?;
+        stream.set_read_timeout(Some(wait::scaled(ANSWER_TIMEOUT)))?;
         let mut session = Self {
             link: BufReader::new(stream),
         };
@@ -102,7 +104,7 @@ impl MountSession {
     }
 
     /// Overwrites the first chunk of a file once, and returns both requests.
-    fn overwrite_requests(&mut self, inode: u32) -> Result<Vec<u8>> {
+    fn overwrite_requests(&mut self, inode: u32) -> Result<[Vec<u8>; 2]> {
         let (message_id, index, flags) = ([0; 4], [0; 4], [0]);
         let inode = inode.to_be_bytes();
         let begin: [&[u8]; 4] = [&message_id, &inode, &index, &flags];
@@ -114,43 +116,61 @@ impl MountSession {
 
         let end: [&[u8]; 6] = [&message_id, chunk, &inode, &index, length, &flags];
         self.ask(WRITE_CHUNK_END, &end)?;
-        Ok([packet(WRITE_CHUNK, &begin)?, packet(WRITE_CHUNK_END, &end)?].concat())
+        Ok([packet(WRITE_CHUNK, &begin)?, packet(WRITE_CHUNK_END, &end)?])
     }
 
     /// Sends a batch of overwrites, all of which must succeed.
-    fn repeat(&mut self, overwrite: &[u8]) -> Result<()> {
-        let batch = overwrite.repeat(usize::try_from(WRITES_PER_BATCH)?);
+    fn repeat(&mut self, [begin, end]: &[Vec<u8>; 2]) -> Result<()> {
+        let batch = [&begin[..], end]
+            .concat()
+            .repeat(usize::try_from(WRITES_PER_BATCH)?);
         self.link.get_mut().write_all(&batch)?;
-        for _ in 0..WRITES_PER_BATCH {
-            let begun = self.receive(WRITE_CHUNK + 1)?;
-            let ended = self.receive(WRITE_CHUNK_END + 1)?;
-            ensure!(
-                begun.len() > 5 && ended.last() == Some(&0),
-                "a write was refused: {begun:?}, {ended:?}"
-            );
+
+        let deadline = Instant::now() + wait::scaled(ANSWER_TIMEOUT);
+        let mut open_begins = WRITES_PER_BATCH;
+        let mut open_ends = WRITES_PER_BATCH;
+        while open_begins + open_ends > 0 {
+            ensure!(Instant::now() < deadline, "{open_begins} writes still wait");
+            // While the chunk is moved or compared, the server defers the beginnings, and the ends
+            // pass them.
+            if open_ends == 0 {
+                self.link.get_mut().write_all(end)?;
+                open_ends += 1;
+            }
+
+            let (kind, body) = self.receive()?;
+            if kind == WRITE_CHUNK + 1 {
+                ensure!(body.len() > 5, "a write was refused: {body:?}");
+                open_begins -= 1;
+            } else if kind == WRITE_CHUNK_END + 1 {
+                ensure!(body.last() == Some(&0), "a write has failed: {body:?}");
+                open_ends -= 1;
+            }
         }
         Ok(())
     }
 
+    /// Skips keep-alives and notifications.
     fn ask(&mut self, kind: u32, fields: &[&[u8]]) -> Result<Vec<u8>> {
         self.link.get_mut().write_all(&packet(kind, fields)?)?;
-        self.receive(kind + 1)
-    }
-
-    /// Skips keep-alives and notifications.
-    fn receive(&mut self, wanted: u32) -> Result<Vec<u8>> {
         loop {
-            let mut header = [0; 8];
-            self.link
-                .read_exact(&mut header)
-                .context("waiting for the metadata server")?;
-            let header = u64::from_be_bytes(header);
-            let mut body = vec![0; usize::try_from(header & 0xffff_ffff)?];
-            self.link.read_exact(&mut body)?;
-            if header >> 32 == u64::from(wanted) {
+            let (reply, body) = self.receive()?;
+            if reply == kind + 1 {
                 return Ok(body);
             }
         }
+    }
+
+    /// The type and the body of the next packet.
+    fn receive(&mut self) -> Result<(u32, Vec<u8>)> {
+        let mut header = [[0; 4]; 2];
+        self.link
+            .read_exact(header.as_flattened_mut())
+            .context("waiting for the metadata server")?;
+        let [kind, length] = header.map(u32::from_be_bytes);
+        let mut body = vec![0; usize::try_from(length)?];
+        self.link.read_exact(&mut body)?;
+        Ok((kind, body))
     }
 }
 
