@@ -93,7 +93,7 @@ pub fn overwrite(path: &Path, offset: u64, bytes: &[u8]) -> Result<()> {
         if grows {
             sync_file(&file)
         } else {
-            file.sync_data()
+            fsync::sync_overwritten(&file)
         }
     };
     OpenOptions::new()

@@ -1,14 +1,18 @@
-//! An fsync that also holds with the ext3 driver of kernel 2.6.32.
+//! Syncs that also hold on kernel 2.6.32.
 //!
-//! That driver waits for the transaction with a file's last change only while it is still open. If
+//! Its ext3 driver waits for the transaction with a file's last change only while that is open. If
 //! another writer's commit has taken it, fsync returns before it is on disk. Its fdatasync also
 //! forgets a new length that needs no new block.
+//!
+//! Its ext4 driver does not flush the disk's cache if a commit ends during the sync, although that
+//! commit may have flushed before the data arrived.
 
 use std::fs::File;
 use std::io;
 
 use nix::errno::Errno;
 use nix::sys::statfs::{EXT3_SUPER_MAGIC, fstatfs};
+use nix::sys::utsname::uname;
 
 use crate::syscalls;
 
@@ -16,7 +20,22 @@ use crate::syscalls;
 pub fn sync_file(file: &File) -> io::Result<()> {
     file.sync_all()?;
     if is_on_ext3_driver(file) {
-        wait_for_earlier_commits(file)?;
+        wait_for_earlier_commits(file)
+    } else {
+        repeat_on_old_kernel(|| file.sync_data())
+    }
+}
+
+/// Returns once the bytes that were overwritten in `file` are on disk.
+pub(super) fn sync_overwritten(file: &File) -> io::Result<()> {
+    file.sync_data()?;
+    repeat_on_old_kernel(|| file.sync_data())
+}
+
+/// The second sync flushes the cache, or sees the end of a commit that began after the data arrived.
+fn repeat_on_old_kernel(sync: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+    if uname()?.release().as_encoded_bytes().starts_with(b"2.6.") {
+        sync()?;
     }
     Ok(())
 }
@@ -41,6 +60,27 @@ mod tests {
     use std::time::{Duration, Instant};
 
     use super::*;
+
+    #[test]
+    fn only_a_2_6_kernel_repeats_a_sync() {
+        const IS_OLD: &str = "TEST_KERNEL_IS_2_6";
+
+        let is_old = std::env::var_os(IS_OLD).is_some();
+        let repeated = repeat_on_old_kernel(|| Err(Errno::EIO.into()));
+        assert_eq!(repeated.is_err(), is_old);
+
+        if !is_old {
+            let again = std::process::Command::new("setarch")
+                .arg("--uname-2.6")
+                .arg(std::env::current_exe().unwrap())
+                .arg("only_a_2_6_kernel_repeats_a_sync")
+                .env(IS_OLD, "1")
+                .output()
+                .unwrap();
+            let report = String::from_utf8_lossy(&again.stdout);
+            assert!(report.contains("ok. 1 passed"), "{again:?}");
+        }
+    }
 
     #[test]
     fn the_second_sync_changes_only_the_ctime_of_a_file_or_directory_that_is_open_for_reading() {
