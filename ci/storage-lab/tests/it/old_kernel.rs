@@ -44,9 +44,9 @@ impl FileCall {
     }
 }
 
-/// Runs the servers under strace with these `options` while a file is written, and returns the
+/// Runs the servers under strace with these `arguments` while a file is written, and returns the
 /// calls of each thread.
-fn trace_syncs(plan: Plan, options: &[&str]) -> Result<Vec<Vec<FileCall>>> {
+fn trace_syncs(plan: Plan, arguments: &[&str]) -> Result<Vec<Vec<FileCall>>> {
     const SERVERS: [storage_lab::Daemon; 3] = [Master, Metalogger, Chunkserver];
 
     let cluster = plan
@@ -73,7 +73,7 @@ fn trace_syncs(plan: Plan, options: &[&str]) -> Result<Vec<Vec<FileCall>>> {
         &output,
     ];
     for server in SERVERS {
-        node.start_under(server, &[&strace, options].concat())?;
+        node.start_under(server, &[&strace, arguments].concat())?;
     }
     cluster.wait_for_chunkservers(1)?;
     let quorum = format!("7 1 0.0.0.0\n{} 1\n", node.address());
@@ -110,26 +110,47 @@ fn trace_syncs(plan: Plan, options: &[&str]) -> Result<Vec<Vec<FileCall>>> {
     Ok(threads)
 }
 
+/// Asserts that these `calls` on the same file follow each sync.
+fn assert_after_each_sync(threads: Vec<Vec<FileCall>>, calls: &[&str]) {
+    for mut thread in threads {
+        // The directory above the node's disks is in memory.
+        thread.retain(|call| !call.file.ends_with("/node0>"));
+        let mut rest = thread.iter();
+        while let Some(sync) = rest.next() {
+            assert_ne!(sync.name, "fchown", "{sync:?}");
+            // The log of intents is overwritten in place.
+            if sync.name == "fdatasync" && sync.file.ends_with("/.intents>") {
+                continue;
+            }
+            for name in calls {
+                let next = rest.next();
+                assert!(
+                    next.is_some_and(|call| call.name == *name && call.file == sync.file),
+                    "{next:?} instead of {name} after {sync:?}"
+                );
+            }
+        }
+    }
+}
+
 #[test]
 fn every_sync_waits_for_the_journal_of_the_old_ext3_driver() -> Result<()> {
     let Some(plan) = crate::plan(1) else {
         return Ok(());
     };
     // The servers recognise that driver by an ioctl that it lacks.
-    for mut calls in trace_syncs(plan, &["--inject=ioctl:error=ENOTTY"])? {
-        // The directory above the node's disks is in memory.
-        calls.retain(|call| !call.file.ends_with("/node0>"));
-        // The log of intents is overwritten in place.
-        calls.retain(|call| !(call.name == "fdatasync" && call.file.ends_with("/.intents>")));
-        for sync in calls.chunks(3) {
-            let names: Vec<&str> = sync.iter().map(|call| call.name.as_str()).collect();
-            assert!(
-                matches!(names[..], ["fsync" | "fdatasync", "fchown", "fsync"])
-                    && sync.iter().all(|call| call.file == sync[0].file),
-                "{sync:?}"
-            );
-        }
-    }
+    let threads = trace_syncs(plan, &["--inject=ioctl:error=ENOTTY"])?;
+    assert_after_each_sync(threads, &["fchown", "fsync"]);
+    Ok(())
+}
+
+#[test]
+fn every_sync_is_repeated_on_the_old_ext4_driver() -> Result<()> {
+    let Some(plan) = crate::plan(1) else {
+        return Ok(());
+    };
+    let threads = trace_syncs(plan, &["setarch", "--uname-2.6"])?;
+    assert_after_each_sync(threads, &["fdatasync"]);
     Ok(())
 }
 
@@ -185,5 +206,25 @@ fn a_2_6_kernel_is_not_told_to_forget_a_name() -> Result<()> {
         &[&"120", &"grep", &"-m1", &"invalidate entry", &history],
     )?;
     assert!(line.contains("copy): not supported"), "{line}");
+    Ok(())
+}
+
+/// That kernel crashes after a hole that ends within a page, if the file has cached pages.
+#[test]
+fn a_2_6_kernel_is_refused_a_discard() -> Result<()> {
+    let Some(plan) = crate::plan(1) else {
+        return Ok(());
+    };
+    let cluster = plan.daemons(0, &[Master, Chunkserver]).start()?;
+    let node = cluster.node(0);
+    node.start_under(Mount, &["setarch", "--uname-2.6"])?;
+    let image = node.mount().join("image");
+    fs::write(&image, [1; 4096])?;
+
+    let refusal = node
+        .run("fallocate", &[&"--punch-hole", &"--length=512", &image])
+        .unwrap_err();
+    assert!(format!("{refusal:#}").contains("supported"), "{refusal:#}");
+    assert_eq!(fs::read(&image)?, [1; 4096]);
     Ok(())
 }
