@@ -61,7 +61,7 @@ pub(crate) enum EventKind {
     Test,
 }
 
-/// One notification. A webhook gets every field but the subject.
+/// One notification. Our own JSON has every field but the subject.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Event {
     #[serde(rename = "event")]

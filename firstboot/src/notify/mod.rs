@@ -11,6 +11,7 @@ pub(crate) mod relay;
 pub(crate) mod test_message;
 mod timeline;
 mod webhook;
+mod webhook_request;
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -107,7 +108,10 @@ impl NotifyChannel {
     fn send(self, system: &System, site: &Site, from: &str, event: &Event) -> Option<SendOutcome> {
         let outcome = match self {
             Self::Mail => mail::send(system, site, from, &event.escaped_for_mail()),
-            Self::Webhook => webhook::post(system, site.notify.webhook.as_ref()?, event),
+            Self::Webhook => {
+                let format = site.notify.webhook_format.as_deref();
+                webhook::post(system, site.notify.webhook.as_ref()?, format, event)
+            }
         };
         backlog::record_outcome(&system.root, self, &outcome);
         Some(outcome)

@@ -11,6 +11,7 @@ use cias_host::{files, logging, outcome};
 
 use super::SendOutcome;
 use super::event::Event;
+use super::webhook_request::WebhookRequest;
 use crate::state::runtime;
 
 /// How long wget waits for a name, a connection or an answer, in seconds.
@@ -19,10 +20,10 @@ const WGET_TIMEOUT_SECONDS: u32 = 10;
 /// How long the whole call may take.
 const POST_TIMEOUT: Duration = Duration::from_secs(25);
 
-/// Posts the event to `url`.
-pub(crate) fn post(system: &System, url: &str, event: &Event) -> SendOutcome {
+/// Posts the event to `url`, in the `format` that `notify.webhook_format` names.
+pub(crate) fn post(system: &System, url: &str, format: Option<&str>, event: &Event) -> SendOutcome {
     let (body, wget_log) = temporary_files();
-    let result = try_post(system, url, event, &body, &wget_log);
+    let result = try_post(system, url, format, event, &body, &wget_log);
 
     let removals = [&body, &wget_log].map(|name| files::remove(&system.root.path(name)));
     if let Err(error) = outcome::join_errors(removals) {
@@ -41,13 +42,15 @@ fn temporary_files() -> (String, String) {
 fn try_post(
     system: &System,
     url: &str,
+    format: Option<&str>,
     event: &Event,
     body: &str,
     wget_log: &str,
 ) -> anyhow::Result<SendOutcome> {
     let root = &system.root;
+    let request = WebhookRequest::new(url, format, event)?;
     files::create_dir(&root.path(runtime::RUN_DIR), 0o755)?;
-    files::write(&root.path(body), event.webhook_body()?, 0o600)?;
+    files::write(&root.path(body), &request.body, 0o600)?;
     // Created here with mode 0600, which wget keeps, so that nobody else can read it.
     files::write(&root.path(wget_log), "", 0o600)?;
 
@@ -55,7 +58,7 @@ fn try_post(
         .args(["-i", "-", "-S", "-O", "/dev/null", "-o"])
         .arg(root.path(wget_log).display().to_string())
         .arg(format!("--post-file={}", root.path(body).display()))
-        .arg("--header=Content-Type: application/json")
+        .arg(format!("--header=Content-Type: {}", request.content_type))
         .args([
             "--tries=1",
             "--max-redirect=0",
@@ -63,7 +66,7 @@ fn try_post(
             "--no-http-keep-alive",
         ])
         .arg(format!("--timeout={WGET_TIMEOUT_SECONDS}"))
-        .stdin(format!("{url}\n"))
+        .stdin(format!("{}\n", request.url))
         .timeout(POST_TIMEOUT);
 
     let output = system.runner.output(&command);
@@ -90,6 +93,9 @@ fn classify_response(output: &Output, status: Option<u16>) -> SendOutcome {
         (_, Some(status @ 300..400)) => SendOutcome::TemporaryFailure(format!(
             "the webhook answered {status}, which leads elsewhere: name the place that it leads to in notify.webhook, as nothing is posted twice"
         )),
+        (_, Some(400)) => SendOutcome::PermanentFailure(
+            "the webhook answered 400: check that notify.webhook_format names its service".to_owned(),
+        ),
         (_, Some(status)) if is_permanent(status) => SendOutcome::PermanentFailure(format!(
             "the webhook answered {status}: look whether notify.webhook is what its service gave you"
         )),
@@ -123,6 +129,7 @@ mod tests {
             ..Output::default()
         };
         for (code, said, again) in [
+            (8, Some(400), Some(false)),
             (8, Some(404), Some(false)),
             (8, Some(401), Some(false)),
             (8, Some(408), Some(true)),
@@ -167,7 +174,7 @@ mod tests {
                 role: "node".into(),
             },
         );
-        assert_eq!(post(&system, URL, &event), SendOutcome::Accepted);
+        assert_eq!(post(&system, URL, None, &event), SendOutcome::Accepted);
     }
 
     #[test]
@@ -202,7 +209,7 @@ mod tests {
                 role: "node".into(),
             },
         );
-        let SendOutcome::PermanentFailure(reason) = post(&system, URL, &event) else {
+        let SendOutcome::PermanentFailure(reason) = post(&system, URL, None, &event) else {
             panic!("410 is for good")
         };
         assert!(reason.starts_with("the webhook answered 410: "), "{reason}");

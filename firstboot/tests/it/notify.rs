@@ -17,6 +17,7 @@ use crate::support::server::Server;
 struct Request {
     first_line: String,
     head: Vec<String>,
+    /// A body that is not JSON is one string.
     body: Value,
 }
 
@@ -62,7 +63,8 @@ fn serve(mut stream: &TcpStream, answer: &str) -> Request {
     Request {
         first_line: lines.remove(0),
         head: lines,
-        body: serde_json::from_slice(&body).unwrap(),
+        body: serde_json::from_slice(&body)
+            .unwrap_or_else(|_| String::from_utf8_lossy(&body).into()),
     }
 }
 
@@ -97,6 +99,39 @@ const ACCEPTING_SENDMAIL: &str = "/bin/cat >> $ROOT/mails";
 
 fn next_request(requests: &Receiver<Request>) -> Request {
     requests.recv_timeout(Duration::from_mins(1)).unwrap()
+}
+
+#[test]
+fn each_service_gets_the_text_where_it_reads_it() {
+    let (port, requests) = webhook(&["200 OK"; 4]);
+    let node = founder_with_webhook(port, ACCEPTING_SENDMAIL);
+    for (format, parameter, content_type, field) in [
+        ("discord", "&wait=true ", "application/json", "/content"),
+        ("slack", " ", "application/json", "/text"),
+        ("gotify", " ", "application/json", "/message"),
+        ("ntfy", "&title=%5b", "text/plain; charset=utf-8", ""),
+    ] {
+        node.site(&format!(
+            "[notify]\nwebhook = 'http://127.0.0.1:{port}/a?b=T0KEN'\nwebhook_format = '{format}'\n"
+        ));
+        node.assert_exit(0, &["notify", "test"]);
+
+        let Request {
+            first_line,
+            head,
+            body,
+        } = next_request(&requests);
+        assert!(
+            first_line.starts_with(&format!("POST /a?b=T0KEN{parameter}")),
+            "{first_line}"
+        );
+        assert!(head.contains(&format!("Content-Type: {content_type}")));
+        let text = body.pointer(field).and_then(Value::as_str).unwrap();
+        assert!(
+            text.contains("Somebody called `cias notify test`"),
+            "{text}"
+        );
+    }
 }
 
 #[test]

@@ -493,6 +493,9 @@ pub struct NotifyConfig {
     /// A URL that gets a POST. Only its host is serialised, because the path may be a secret.
     #[serde(serialize_with = "values::serialize_host")]
     pub webhook: Option<String>,
+    /// `json`, `discord`, `slack`, `gotify` or `ntfy`. `None` leaves that to the URL.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub webhook_format: Option<String>,
 }
 
 impl std::fmt::Debug for NotifyConfig {

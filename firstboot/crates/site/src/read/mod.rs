@@ -536,6 +536,10 @@ fn notify(section: &TableReader, secrets_file: Option<&SecretsFile>) -> NotifyCo
         ),
         relay_user,
         webhook: external_webhook.or_else(|| webhook(section)),
+        webhook_format: section.text(
+            "webhook_format",
+            values::one_of(&["json", "discord", "slack", "gotify", "ntfy"]),
+        ),
     };
     section.finish();
     notify

@@ -412,6 +412,10 @@ pub static SITE_KEYS: &[SiteKey] = &[
         "a URL to which alarms are also posted. It counts as a secret, and may be in the secrets \
          file")
         .secret(),
+    key("notify.webhook_format", AtOnce,
+        "the [service behind the webhook](../how-to/get-alerts.md#webhooks); by default `json`, \
+         unless the URL is Discord's or Slack's")
+        .since("0.4.0"),
 
     key("status_page.enable", AtOnce,
         "whether every node serves the [status page](status-page.md); by default it does, unless \
