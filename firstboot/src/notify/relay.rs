@@ -189,7 +189,7 @@ impl MailRelayStep {
                 .any(|directory| has_plain_mechanism(directory))
         {
             warnings.push(format!(
-                "notify.relay_user: found no libplain.so in {}, without which postfix tells the relay no password: install the package libsasl2-modules (in packages.toml: packages = [\"libsasl2-modules\"])",
+                "notify.relay_user: found no libplain.so in {}, without which postfix tells the relay no password: run `apt-get install libsasl2-modules`",
                 SASL_PLUGIN_DIRS[0]
             ));
         }

@@ -16,6 +16,9 @@ use crate::payload::installed::{StockPackages, installed_names};
 use crate::payload::local_debs::LocalDeb;
 use crate::payload::rules::PackageRules;
 
+/// Without this package, postfix cannot log in to a relay.
+const SASL_PACKAGE: &str = "libsasl2-modules";
+
 /// A value of `--without`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum OmittedProgram {
@@ -36,6 +39,7 @@ pub struct PackageSelection {
     pub(crate) from_debian: Vec<&'static str>,
     /// Whether the site does without MooseFS. Only then does the Master fail over without it.
     is_moosefs_turned_off: bool,
+    has_relay_login: bool,
     /// The names of all packages that a node will have.
     installed: BTreeSet<String>,
 }
@@ -82,6 +86,7 @@ impl PackageSelection {
             debian_suite,
             from_debian: Vec::new(),
             is_moosefs_turned_off: false,
+            has_relay_login: false,
             installed: present,
         };
 
@@ -119,6 +124,10 @@ impl PackageSelection {
             && !self.has("corosync-qdevice")
         {
             self.add_from_debian("corosync-qdevice");
+        }
+        self.has_relay_login = site.notify.relay_user.is_some();
+        if self.has_relay_login && self.debian_suite.is_some() && !self.has(SASL_PACKAGE) {
+            self.add_from_debian(SASL_PACKAGE);
         }
         Ok(self)
     }
@@ -183,6 +192,12 @@ impl PackageSelection {
                 "your own MooseFS lacks our patches: a power cut or a takeover can lose writes that a \
                  guest has flushed, copies can differ unnoticed, a full disk can damage chunks, and a \
                  disk that hangs stops guests; leave it out of --packages to get the shipped one",
+            );
+        }
+        if self.has_relay_login && !self.has(SASL_PACKAGE) {
+            sentences.push(
+                "without libsasl2-modules the nodes cannot log in as notify.relay_user, and no alarm \
+                 is mailed; add it with --packages",
             );
         }
         sentences.into_iter().map(str::to_owned).collect()
@@ -405,6 +420,26 @@ mod tests {
             let error = select(&present, &[]).unwrap_err();
             assert_eq!(ErrorClass::of(&error), ErrorClass::BadInput);
             assert!(error.to_string().contains(wanted), "{error}");
+        }
+    }
+
+    #[test]
+    fn a_relay_login_brings_its_package_or_a_limitation() {
+        let mut site = cias_site::testing::example_site();
+        site.notify.relay_user = Some("cias".into());
+        for (suite, present, is_added, is_missed) in [
+            (Some("trixie"), "iptables", true, false),
+            (Some("trixie"), SASL_PACKAGE, false, false),
+            (None, "iptables", false, true),
+            (None, SASL_PACKAGE, false, false),
+        ] {
+            let selection = PackageSelection::new([present.to_owned()].into(), &[], suite).unwrap();
+            let selection = selection.for_site(&site).unwrap();
+            assert_eq!(selection.from_debian.contains(&SASL_PACKAGE), is_added);
+            assert_eq!(
+                selection.limitations().concat().contains(SASL_PACKAGE),
+                is_missed
+            );
         }
     }
 }
