@@ -138,6 +138,33 @@ fn secrets_follow_the_site_and_a_removed_entry_loses_only_its_token() {
 }
 
 #[test]
+fn a_node_from_older_media_undoes_nothing_that_a_recovery_has_restored() {
+    let node = founder();
+    node.assert_exit(0, &["run"]);
+    let restored = || {
+        ["jobs.cfg", "storage.cfg", "priv/token.cfg", "priv/vault.pw"]
+            .map(|file| node.read(&format!("etc/pve/{file}")))
+    };
+    let before = restored();
+    let request =
+        serde_json::json!({ "recover": { "take-settings": node.read("etc/cias/site.toml") } });
+    let request = node.put("request", request.to_string());
+
+    let older = site()
+        .replace("daily=7", "daily=2")
+        .replace(PASSWORD, "old")
+        .replace(TOKEN, &TOKEN.replace('1', "2"));
+    for media in [&older, PINNED_FOUNDER] {
+        node.site(media);
+        let input = std::fs::File::open(&request).unwrap();
+        let reply = node.command(&["obey"], &[]).stdin(input).output().unwrap();
+        node.assert_exit(0, &["run"]);
+        assert_eq!(restored(), before, "{reply:?}");
+    }
+    assert!(!node.read("var/log/cias/firstboot.log").contains(TOKEN));
+}
+
+#[test]
 fn the_entries_are_finished_after_a_power_cut_at_any_point() {
     let uninterrupted = founder();
     let list = uninterrupted.path("points");

@@ -8,9 +8,9 @@ use cias_host::outcome::ErrorClass;
 use cias_host::system::System;
 use cias_site::installed::SITE_FILE;
 use cias_site::schema::{Effect, SITE_KEYS};
-use cias_site::{DisksConfig, LoadedSite, Site};
-use toml_edit::DocumentMut;
+use cias_site::{DisksConfig, Site};
 
+use super::merge::with_keys_of;
 use super::{NEWCOMER_MARKER, changes, has_missed, is_newcomer, parse};
 use crate::cluster::enrol::site_copy;
 use crate::cluster::nodes::{self, NodeRow};
@@ -54,7 +54,7 @@ pub(crate) fn find_update(system: &System, me: &str) -> Result<Option<SiteUpdate
     })?;
     let own = cias_site::load_on_node(&root.path(SITE_FILE))?;
     if is_newcomer(root)? {
-        text = with_own_keys(&text, &own, &kept_keys(&own.site, &site))?;
+        text = with_keys_of(&text, &own.text, &kept_keys(&own.site, &site))?;
         site = parse(root, &text)?;
     }
 
@@ -133,22 +133,4 @@ fn kept_keys(own: &Site, cluster: &Site) -> Vec<&'static str> {
         keys.push("disks.match");
     }
     keys
-}
-
-/// `text` with these `keys` as the `own` file has them, or lacks them.
-fn with_own_keys(text: &str, own: &LoadedSite, keys: &[&str]) -> Result<String> {
-    // Both texts have been parsed before, so no error can quote a secret.
-    let mut document: DocumentMut = text.parse()?;
-    let own: DocumentMut = own.text.parse()?;
-    for (section, key) in keys.iter().filter_map(|key| key.split_once('.')) {
-        let own_item = own.get(section).and_then(|table| table.get(key));
-        if let Some(value) = own_item.and_then(|item| item.clone().into_value().ok()) {
-            document[section][key] = toml_edit::value(value);
-        } else if let Some(item) = document.get_mut(section)
-            && let Some(table) = item.as_table_like_mut()
-        {
-            table.remove(key);
-        }
-    }
-    Ok(document.to_string())
 }

@@ -6,6 +6,7 @@
 
 pub(crate) mod changes;
 pub(crate) mod fetch;
+pub(crate) mod merge;
 
 use std::time::Duration;
 

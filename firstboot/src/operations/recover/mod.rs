@@ -3,6 +3,7 @@
 
 pub(crate) mod bundles;
 mod choose;
+mod lost_site;
 pub(super) mod participant;
 mod plan;
 mod storage;
@@ -11,7 +12,7 @@ mod tests;
 mod translate;
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use anyhow::{Context, Result};
 use cias_host::system::Sysroot;
@@ -169,6 +170,12 @@ fn execute(
             on_all_nodes(RecoveryStep::Prepare(plan.header.file_system))
         }
         RecoveryPhase::Install => {
+            // This comes first, so that the media's file never meets the restored records.
+            if plan.changes_site_file
+                && let Some(lost) = plan.settings.node_files.get(SITE_FILE)
+            {
+                on_all_nodes(RecoveryStep::TakeSettings(lost.clone()))?;
+            }
             install_cluster_files(local_node, plan)?;
             storage::install_metadata(root)?;
             Ok(OperationReport::default())
@@ -243,24 +250,31 @@ fn save_for_reference(local_node: &LocalNode, plan: &mut RecoveryPlan) -> Result
     report
         .steps
         .push(format!("the lost cluster's files are in {directory}/lost"));
-    let site_file = format!("{directory}/lost{SITE_FILE}");
     if !plan.settings.has_secrets {
         report.follow_ups.push(
             "set up the users, the storages' passwords and the gateway's router.toml again"
                 .to_owned(),
         );
-    } else if !is_same_site(local_node, &root.path(&site_file)) {
-        report.follow_ups.push(format!(
-            "the site file differed from that of the install media: see `cias site apply {site_file} --dry-run`"
-        ));
+    }
+
+    let Some(lost) = plan.settings.node_files.get(SITE_FILE) else {
+        return Ok(());
+    };
+    match lost_site::left_to_apply(root, lost) {
+        Ok(rest) if rest.changed_keys.is_empty() => {}
+        Ok(rest) => {
+            let file = format!("{directory}/site.toml");
+            files::write(&root.path(&file), rest.text, 0o600)?;
+            report.follow_ups.push(format!(
+                "the lost site file also differed in {}: see `cias site apply {file} --dry-run`",
+                rest.changed_keys.join(", ")
+            ));
+        }
+        Err(error) => report.follow_ups.push(format!(
+            "compare {SITE_FILE} with {directory}/lost{SITE_FILE}, which does not fit this cluster: {error:#}"
+        )),
     }
     Ok(())
-}
-
-fn is_same_site(local_node: &LocalNode, file: &Path) -> bool {
-    cias_site::load_on_node(file)
-        .and_then(|lost| cias_site::changes::between(&local_node.site, &lost.site))
-        .is_ok_and(|changes| changes.is_empty())
 }
 
 /// Retries, because a file may vanish while the directory is read.

@@ -12,7 +12,8 @@ use cias_platform::cluster::durability;
 use cias_platform::cluster::snapshot::PmxcfsSnapshot;
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::database;
+use super::lost_site;
+use crate::cluster::{database, site_file};
 use crate::operations::local_node::{LocalNode, SETTLE_TIMEOUT, refused};
 use crate::operations::{OperationReport, rebuild};
 use crate::services::moosefs::data_disks::{DiskAccess, mounted_data_disks};
@@ -56,6 +57,8 @@ pub(super) fn is_foreign(on_disk: u64, file_system: u64) -> bool {
 pub(crate) enum RecoveryStep {
     /// Stop `MooseFS`, keep the chunks of this file system, and set any other aside.
     Prepare(u64),
+    /// Take the settings of this site file, the lost cluster's.
+    TakeSettings(String),
     StartStorage,
     ResumeBundles,
     /// Restore no other guests than these. With `force`, a restore may fail.
@@ -114,6 +117,13 @@ pub(crate) fn execute(local_node: &LocalNode, step: RecoveryStep) -> Result<Oper
     let root = local_node.root;
     match step {
         RecoveryStep::Prepare(file_system) => prepare(local_node, file_system)?,
+        RecoveryStep::TakeSettings(lost) => {
+            let _lock = database::lock_journal(local_node.system)?;
+            let site = lost_site::recovered(root, &lost)?;
+            if !site.changed_keys.is_empty() {
+                site_file::replace(root, &site.text)?;
+            }
+        }
         RecoveryStep::StartStorage => {
             files::remove(&root.path(STORAGE_HELD_MARKER))?;
             local_node.converge()?;

@@ -10,14 +10,16 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use cias_election::founder::ledger::{Ledger, LedgerEntry, LedgerState};
 use cias_host::clock;
 use cias_host::outcome::ErrorClass;
-use cias_platform::cluster;
+use cias_platform::backup_jobs::APPLIED_JOBS_FILE;
 use cias_platform::guests::list::GuestList;
+use cias_platform::{cluster, pmxcfs};
+use cias_site::installed::SITE_FILE;
 use serde::{Deserialize, Serialize};
 
-use super::RecoverOptions;
 use super::choose::{self, BundleSource, ChosenBundles};
 use super::participant::{self, NodeSurvey};
 use super::translate::{self, RecoveredFiles};
+use super::{RecoverOptions, lost_site};
 use crate::cluster::ledger_store;
 use crate::cluster::peers::{self, ClusterPeer};
 use crate::operations::local_node::{LocalNode, refused};
@@ -26,6 +28,7 @@ use crate::operations::{OperationReport, request};
 use crate::services::recovery::bundle::{Bundle, BundleHeader};
 use crate::services::recovery::settings::{RecoveryRecord, SiteSettings, key_id};
 use crate::services::recovery::store::FoundBundle;
+use crate::services::storage::jobs;
 
 /// Where a part of the site comes from.
 #[derive(Clone, Serialize, Deserialize)]
@@ -74,6 +77,9 @@ pub(super) struct RecoveryPlan {
     pub(super) record: RecoveryRecord,
     pub(super) settings: SiteSettings,
     pub(super) files: RecoveredFiles,
+    /// The nodes take settings from the lost site file.
+    #[serde(default)]
+    pub(super) changes_site_file: bool,
     pub(super) report: RecoveryReport,
 }
 
@@ -128,9 +134,11 @@ pub(super) fn make(
         )));
     }
 
-    let files = translate::translate(cluster::of(root), &settings, &names, me);
+    let mut files = translate::translate(cluster::of(root), &settings, &names, me);
     let mut report = describe(&chosen, &surveys, &names, &files);
     report.text.follow_ups = doubts;
+    let changes_site_file =
+        plan_site_file(local_node, &settings, options, &mut files, &mut report.text)?;
     if settings.has_revoked(&local_node.site) {
         record.revoked_key_id = Some(key_id(&local_node.site)?);
         report.text.follow_ups.push("run `cias rotate`: the media's key had been revoked, so new bundles have no secrets until then".to_owned());
@@ -141,10 +149,46 @@ pub(super) fn make(
             record,
             settings,
             files,
+            changes_site_file,
             report,
         },
         bytes,
     ))
+}
+
+/// Keeps the media's site file from undoing the restored settings. Returns whether it changes.
+fn plan_site_file(
+    local_node: &LocalNode,
+    settings: &SiteSettings,
+    options: &RecoverOptions,
+    files: &mut RecoveredFiles,
+    report: &mut OperationReport,
+) -> Result<bool> {
+    let root = local_node.root;
+    let lost = settings.node_files.get(SITE_FILE);
+    match lost.map(|lost| lost_site::recovered(root, lost)) {
+        Some(Ok(site)) if site.changed_keys.is_empty() => Ok(false),
+        Some(Ok(site)) => {
+            let keys = site.changed_keys.join(", ");
+            report
+                .steps
+                .push(format!("the site file gets the lost cluster's {keys}"));
+            Ok(true)
+        }
+        Some(Err(error)) if !options.force => Err(refused(format!(
+            "the lost site file does not fit this cluster ({error:#}): give the nodes the lost cluster's version of cias-firstboot, or keep the media's file with --force"
+        ))),
+        Some(Err(_)) | None => {
+            let path = APPLIED_JOBS_FILE.trim_start_matches(&pmxcfs::path(""));
+            if let Some(record) = files.cluster.get_mut(path) {
+                *record = jobs::with_guests_job_applied(root, &local_node.site, record)?;
+            }
+            report.follow_ups.push(
+                "the media's site file stays in force, with its API TOKENS and its number of copies, but the guests' backup job stays as it was: repeat your later changes with `cias site apply`".to_owned(),
+            );
+            Ok(false)
+        }
+    }
 }
 
 /// The new name of each old node. Adds a doubt for each whose server or disk is missing.

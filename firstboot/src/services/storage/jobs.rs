@@ -13,9 +13,11 @@ use cias_host::system::{Sysroot, System};
 use cias_platform::backup_jobs::{self, APPLIED_JOBS_FILE, BackupJobs, JobOptions};
 use cias_platform::pmxcfs::{self, BACKUP_SCHEDULE};
 use cias_platform::storage;
+use cias_site::Site;
 
 use super::record::AppliedRecord;
 use super::schedule::{self, BackupStorages, Crontab, GatewayPresence, ScheduleSettings};
+use crate::notify::mail;
 
 pub(super) const GUESTS_JOB: &str = "cias-guests";
 pub(super) const GATEWAY_JOB: &str = "cias-gateway";
@@ -104,12 +106,7 @@ impl JobPlan {
     /// Every release that knows job ids has kept the record.
     fn with_ids(root: &Sysroot, settings: &ScheduleSettings) -> Result<Self> {
         let record = AppliedRecord::read(root, APPLIED_JOBS_FILE, || Ok(BackupJobs::new()))?;
-        let retention = settings
-            .backup
-            .retention
-            .as_deref()
-            .map(|rules| ("prune-backups", rules));
-        let wanted = wanted_jobs(settings, calendar_event, "zstd", retention);
+        let wanted = wanted_jobs_with_ids(settings);
         Ok(Self {
             actions: plan_actions(&backup_jobs::read(root)?, &record.applied, &wanted),
             crontab: None,
@@ -145,6 +142,34 @@ impl JobPlan {
         self.record.update(root, &self.wanted)?;
         Ok(!self.actions.is_empty() || self.crontab.is_some())
     }
+}
+
+fn wanted_jobs_with_ids(settings: &ScheduleSettings) -> BackupJobs {
+    let rules = settings.backup.retention.as_deref();
+    let retention = rules.map(|rules| ("prune-backups", rules));
+    wanted_jobs(settings, calendar_event, "zstd", retention)
+}
+
+/// Another cluster's `record`, as if `site` had defined its job for the guests. Whatever that job
+/// has instead then counts as an administrator's change, and stays.
+pub(crate) fn with_guests_job_applied(root: &Sysroot, site: &Site, record: &str) -> Result<String> {
+    let settings = ScheduleSettings {
+        backup: &site.backup,
+        mail: mail::recipient(site),
+        gateway: match site.gateway {
+            Some(_) => GatewayPresence::Missing,
+            None => GatewayPresence::None,
+        },
+        storages: BackupStorages::SHARED,
+    };
+    let mut applied: BackupJobs =
+        serde_json::from_str(record).with_context(|| format!("{APPLIED_JOBS_FILE} is damaged"))?;
+    applied.extend(if storage::of(root).has_job_ids() {
+        wanted_jobs_with_ids(&settings)
+    } else {
+        schedule::wanted_lines(&settings)
+    });
+    Ok(serde_json::to_string(&applied)?)
 }
 
 /// The jobs as the site file describes them. The gateway VM's job exists only while the VM does,

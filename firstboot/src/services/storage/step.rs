@@ -674,4 +674,30 @@ mod tests {
         assert_eq!(converge(), [0, 1, 1]);
         assert_eq!(defined_storages(&root).unwrap().len(), 5);
     }
+
+    #[test]
+    fn a_job_that_is_recovered_without_its_site_file_keeps_its_retention() {
+        let tree = node();
+        let root = tree.root();
+        let fake = Fake::default();
+        let system = fake.on(tree.root());
+        let [lost, media] = [30, 2].map(|count| {
+            let mut site = storages().site;
+            site.backup.retention = Some(format!("keep-last={count}"));
+            site
+        });
+        assert!(sync_gateway_backup_job(&system, &lost).unwrap());
+
+        let file = cias_platform::backup_jobs::APPLIED_JOBS_FILE;
+        let record = root.read_text(file).unwrap();
+        let record = super::super::jobs::with_guests_job_applied(&root, &media, &record).unwrap();
+        std::fs::write(root.path(file), record).unwrap();
+
+        assert!(!sync_gateway_backup_job(&system, &media).unwrap());
+        assert!(
+            root.read_text(BACKUP_SCHEDULE)
+                .unwrap()
+                .contains("--maxfiles 30")
+        );
+    }
 }

@@ -35,6 +35,7 @@ pub(crate) fn one_node(rack: &mut Rack) -> Result<()> {
     server.run_expecting("cias bundle /root/early", 5, &["exists"])?;
     server.run("! grep -a 'PRIVATE KEY' /root/early")?;
 
+    raise_retention(rack)?;
     rack.create_guest(0, 101, GuestDisks::Shared)?;
     let writers = cut_power_under_writers(rack, 0)?;
     rack.reinstall(0, &["system"])?;
@@ -58,6 +59,8 @@ pub(crate) fn one_node(rack: &mut Rack) -> Result<()> {
         &["was cut short", " old), from /data/disk1", completed],
     )?;
     server.run("test ! -e /var/lib/cias/recovery.json")?;
+    server.run("grep keep-last=30 /etc/cias/site.toml")?;
+    server.run("grep -qsE 'maxfiles 30|keep-last=30' /etc/pve/vzdump.cron /etc/pve/jobs.cfg")?;
 
     rack.wait_for_guest_writes(0, 101)?;
     writers.stop_and_check(rack)?;
@@ -70,6 +73,15 @@ pub(crate) fn one_node(rack: &mut Rack) -> Result<()> {
     server.run("! ls /data/disk1/cias-recovery/kept-chunks")?;
     rack.wait_until_joined(1)?;
     check_shutdown(rack)
+}
+
+/// The install media do not get this change.
+fn raise_retention(rack: &Rack) -> Result<()> {
+    let server = &rack.servers[0];
+    let mut site = rack.site.clone();
+    site["backup"]["retention"] = value("keep-last=30");
+    server.write_file("/root/new.toml", 0o600, site.to_string())?;
+    server.run("cias site apply /root/new.toml --yes").map(drop)
 }
 
 fn change_metadata_while_the_disk_hangs(rack: &Rack) -> Result<()> {
