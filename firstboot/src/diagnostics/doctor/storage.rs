@@ -17,6 +17,7 @@ use crate::services::disks;
 use crate::services::moosefs::chunks::MetadataClient;
 use crate::services::moosefs::daemon::MfsDaemon;
 use crate::services::moosefs::{detect, diskless, history, old_mount, rival};
+use crate::services::recovery::hold;
 use crate::state::role::is_voting;
 use crate::status::health::probes::{WRITE_PROBE, redundancy};
 
@@ -107,11 +108,15 @@ fn check_mounts(system: &System, node: &CheckContext) -> Result<Vec<Finding>> {
         let message = format!(
             "{MOOSEFS_MOUNT_POINT} is not mounted, so that guests with a disk there do not start"
         );
-        findings.push(
-            node.finding(FindingKind::Mount, message)
-                .with_remedy("cias run")
-                .also_probed_as(&write_problem, PromiseState::Failed),
-        );
+        let finding = match hold::explanation(&system.root, &node.site) {
+            Some(reason) => node
+                .finding(FindingKind::Mount, reason)
+                .with_remedy("cias recover --dry-run"),
+            None => node
+                .finding(FindingKind::Mount, message)
+                .with_remedy("cias run"),
+        };
+        findings.push(finding.also_probed_as(&write_problem, PromiseState::Failed));
     }
     Ok(findings)
 }
@@ -178,6 +183,10 @@ fn check_chunks(system: &System, node: &CheckContext) -> Result<Vec<Finding>> {
         anyhow::Ok((usage, is_counting, server.chunk_matrix(true)?))
     };
     let Some(Ok((usage, is_counting, matrix))) = within(node.pace.response_timeout(), query) else {
+        // The check of the mounts names the recovery.
+        if MfsDaemon::Master.pid(root).is_none() && hold::explanation(root, &node.site).is_some() {
+            return Ok(Vec::new());
+        }
         let message = "the metadata server does not answer, and all of MooseFS waits; if that lasts, end it, and it is restored from its log";
         let remedy = match MfsDaemon::Master.pid(root) {
             Some(pid) => format!("kill -KILL {pid}"),
@@ -235,4 +244,48 @@ fn check_chunks(system: &System, node: &CheckContext) -> Result<Vec<Finding>> {
         );
     }
     Ok(findings)
+}
+
+#[cfg(test)]
+mod tests {
+    use cias_host::testing::Tree;
+    use cias_host::testing::cluster::put;
+    use cias_platform::programs::Fake;
+
+    use super::super::node_report::Pace;
+    use super::*;
+    use crate::services::moosefs::detect::tests::dpkg_status;
+    use crate::services::moosefs::dialect::ALL_DIALECTS;
+
+    #[test]
+    fn a_server_that_waits_for_a_recovery_is_not_told_to_mount() {
+        let tree = Tree::from_text(
+            "/etc/pve/local -> nodes/a\n/etc/fstab = UUID=1 /data/disk1 ext4 defaults 0 0\n\
+             /data/disk1/0A/chunk_000000000000000A_00000001.mfs = data\n",
+        );
+        let root = tree.root();
+        put(
+            &root.path("/var/lib/dpkg/status"),
+            dpkg_status(ALL_DIALECTS[0], "1.6.27-5"),
+        );
+        let site = cias_site::testing::example_site();
+        let node = CheckContext {
+            identity: site.founder_identity(None),
+            site,
+            is_master: true,
+            pace: Pace::Quick,
+        };
+        let advice = || {
+            let findings = check_mounts(&Fake::default().on(tree.root()), &node).unwrap();
+            let text = serde_json::to_string(&findings).unwrap();
+            ["cias run", "cias recover"].map(|command| text.contains(command))
+        };
+        assert_eq!(advice(), [true, false]);
+
+        put(
+            &root.path("/data/disk1/cias-recovery/0123456789abcdef/bundle"),
+            "x",
+        );
+        assert_eq!(advice(), [false, true]);
+    }
 }

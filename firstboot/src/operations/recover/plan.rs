@@ -213,7 +213,7 @@ fn find_successors(
     for name in old_nodes.iter().map(|entry| &entry.identity.name) {
         if !names.contains_key(name) {
             doubts.push(format!(
-                "no server has taken the place of {name}, which MUST BE OFF and may have newer data"
+                "no server has taken the place of the former {name}, which MUST BE OFF and may have newer data"
             ));
         } else if !surveys.keys().any(|new| has_disk_of(new, name)) {
             doubts.push(format!(
@@ -333,7 +333,7 @@ fn describe(
         );
     }
     for (old, new) in names.iter().filter(|(old, new)| old != new) {
-        steps.push(format!("{new} takes the place of {old}"));
+        steps.push(format!("{new} takes the place of the former {old}"));
     }
     for guest in files
         .guests

@@ -8,6 +8,7 @@ use cias_site::Site;
 
 use super::settings::{self, RecoveryRecord};
 use super::{chunks, store};
+use crate::services::disks::data_mount_points;
 use crate::services::moosefs::data_disks::{DataDisk, DiskAccess};
 use crate::services::moosefs::{creation, history};
 
@@ -28,18 +29,37 @@ pub(crate) fn check(
     disks: &[DataDisk],
     is_server_up: impl Fn() -> bool,
 ) -> Result<()> {
+    let usable = disks.iter().filter(|disk| disk.is_usable());
+    let points: Vec<String> = usable.map(|disk| disk.mount_point.clone()).collect();
+    match find_reason(root, site, &points, is_server_up)? {
+        Some(reason) => Err(ErrorClass::TryLater.error(reason)),
+        None => Ok(()),
+    }
+}
+
+/// Explains a missing mount or metadata server, if this node is known to wait for a recovery.
+pub(crate) fn explanation(root: &Sysroot, site: &Site) -> Option<String> {
+    let points = data_mount_points(root).ok()?;
+    find_reason(root, site, &points, || false).ok()?
+}
+
+fn find_reason(
+    root: &Sysroot,
+    site: &Site,
+    mount_points: &[String],
+    is_server_up: impl Fn() -> bool,
+) -> Result<Option<String>> {
     let founder = site.describe_founder();
     if root.try_exists(STORAGE_HELD_MARKER)? {
-        return Err(ErrorClass::TryLater.error(format!(
+        return Ok(Some(format!(
             "the site is being recovered: if that was cut short, `cias recover` on {founder} goes on"
         )));
     }
     if history::newest_base_file(root).is_some() {
-        return Ok(());
+        return Ok(None);
     }
 
-    for disk in disks.iter().filter(|disk| disk.is_usable()) {
-        let point = &disk.mount_point;
+    for point in mount_points {
         let clusters = store::clusters_on(root, point)?;
         if clusters.is_empty() || !creation::has_chunks(root, point)? {
             continue;
@@ -53,14 +73,14 @@ pub(crate) fn check(
         // A founder writes the record before it starts a new file system.
         let was_restored_by_hand = is_server_up() && settings::own_cluster_id(root)?.is_none();
         if !was_restored_by_hand {
-            return Err(ErrorClass::TryLater.error(format!(
+            return Ok(Some(format!(
                 "{point} has the data and a recovery bundle of an earlier cluster, and is left \
                  untouched: if that cluster is lost, install all its servers, then run \
                  `cias recover` on {founder} (or format the disk, if nothing on it is wanted)"
             )));
         }
     }
-    Ok(())
+    Ok(None)
 }
 
 /// The mount points that have come too late for a recovery, and whose chunks must be

@@ -40,6 +40,7 @@ pub(crate) fn one_node(rack: &mut Rack) -> Result<()> {
     let writers = cut_power_under_writers(rack, 0)?;
     rack.reinstall(0, &["system"])?;
     rack.wait_on(0, NAMES_THE_COMMAND)?;
+    rack.wait_on(0, "cias doctor >/root/said; grep 'cias recover' /root/said && ! grep 'server does not answer' /root/said")?;
     check_that_plans_and_refusals_touch_nothing(rack)?;
 
     let old_bundles = server.run("sha256sum /data/disk1/cias-recovery/*/bundle*")?;
@@ -178,7 +179,10 @@ pub(crate) fn three_nodes(rack: &mut Rack) -> Result<()> {
     founder.run("grep '102 is RESTORED' /root/plan && ! grep '101 is RESTORED' /root/plan")?;
     founder.run_expecting("cias recover --yes", 5, &["no data disk has a bundle of"])?;
 
-    let renamed = format!("{} takes the place of {}", NODE_NAMES[2], NODE_NAMES[1]);
+    let renamed = format!(
+        "{} takes the place of the former {}",
+        NODE_NAMES[2], NODE_NAMES[1]
+    );
     rack.run_and_show(2, "cias recover --yes --force", &[&renamed, "is set aside"])?;
     for (index, id) in [(2, GATEWAY), (1, 101), (2, 102)] {
         rack.wait_for_guest_writes(index, id)?;

@@ -27,6 +27,7 @@ use cias_status_page::promises::{COPIES_PROBLEM, ProbeResult, Problem, PromiseSt
 
 use crate::services::moosefs::chunks::MetadataClient;
 use crate::services::moosefs::{detect, diskless};
+use crate::services::recovery::hold;
 use crate::state::journal;
 use crate::state::role::MasterRole;
 use crate::status::{NodeStatus, OverallState};
@@ -205,7 +206,8 @@ impl SharedStorage {
             None if diskless::is_diskless(root) => return Ok(None),
             None => MetadataClient::at_vip(root, site)?,
         };
-        let answer = query(&server)?;
+        let answer = query(&server)
+            .map_err(|error| hold::explanation(root, site).map_or(error, anyhow::Error::msg))?;
         // The steps may yet find that the cluster is diskless.
         self.0 = Some(server).filter(|_| !node.is_setting_up);
         Ok(Some(answer))

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, bail, ensure};
 use cias_host::runner::Command;
 use cias_host::system::{Sysroot, System};
 use cias_status_page::promises::Problem;
@@ -14,7 +14,7 @@ use crate::services::moosefs::chunks::{ChunkserverUsage, MetadataClient};
 use crate::services::moosefs::daemon::services_were_stopped;
 use crate::services::moosefs::mount_point::{MFS_MOUNT_POINT, is_moosefs_mounted};
 use crate::services::moosefs::{full, old_mount};
-use crate::services::recovery::hold::RECOVERING_MARKER;
+use crate::services::recovery::hold::{self, RECOVERING_MARKER};
 use crate::state::role::is_voting;
 
 /// The monitor keeps the deadline. A writer that is killed leaves its chunk, and hangs all the same.
@@ -37,7 +37,10 @@ impl Check for SyncedWrite {
         let Some(chunkservers) = self.0.query(root, node, MetadataClient::usage)? else {
             return Ok(None);
         };
-        ensure!(is_moosefs_mounted(root), "it is not mounted");
+        if !is_moosefs_mounted(root) {
+            let reason = hold::explanation(root, &node.site);
+            bail!("{}", reason.as_deref().unwrap_or("it is not mounted"));
+        }
 
         // A probe would make a mount of an earlier release look busy.
         let awaits_remount = !old_mount::is_patched(root) && old_mount::can_be_replaced(root);
