@@ -45,6 +45,17 @@ pub(crate) fn about_servers(
         warn("disks.wipe", "disks.wipe", sentence);
     }
 
+    if disks.system_volume_gib.is_some()
+        && loaded.site.moosefs.enable
+        && loaded.site.backup.storage.is_none()
+    {
+        let key = "disks.system_volume_gib";
+        let sentence = "unless the servers have further disks, the guests, their backups and the \
+                        recovery bundles are all lost with the system disks, or by reinstalling \
+                        them: set backup.storage to a storage outside the cluster";
+        warn(key, key, sentence);
+    }
+
     for (key, sentence) in family.risky_keys(&loaded.site) {
         warn(key, key, &sentence);
     }

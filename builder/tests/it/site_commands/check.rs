@@ -307,3 +307,20 @@ fn a_gateway_archive_that_only_the_gateway_could_fetch_gets_a_warning() {
         );
     }
 }
+
+#[test]
+fn system_volumes_without_an_outside_backup_are_a_warning() {
+    let nas = "[[nas]]\nname = 'far'\naddress = '10.253.1.1'\n[backup]\nstorage = 'far'\n";
+    for (backup, is_warned) in [("[backup]\n", true), (nas, false)] {
+        let dir = tempfile::tempdir().unwrap();
+        let change = |site: String| {
+            site.replace("#~ system_volume_gib", "system_volume_gib")
+                .replace("[backup]\n", backup)
+        };
+        let output = check_changed(dir.path(), change, &[]);
+
+        let said = text(&output.stderr);
+        assert!(output.status.success(), "{said}");
+        assert_eq!(said.contains("recovery bundles"), is_warned, "{said}");
+    }
+}
