@@ -105,7 +105,7 @@ impl GuestInspection<'_> {
             ));
         }
 
-        if let Some(why) = guest.refusal_for_unknown_keys() {
+        if let Some(why) = guest.refusal_for_binding_keys() {
             self.add_obstacle(why);
         }
 

@@ -125,7 +125,7 @@ impl<'a> Planner<'a> {
             return Ok(None);
         }
         let config = &guest.config;
-        if config.is_bound_to_node && config.unknown_keys.is_empty() {
+        if config.is_bound_to_node && config.binding_keys.is_empty() {
             return refuse("it uses a PCI device or a disk of that server");
         }
 
@@ -181,7 +181,7 @@ fn way_off_dead_node(guest: &Guest) -> Result<MoveMethod, Vec<String>> {
     if guest.state == GuestState::Running {
         return refuse("it may still run");
     }
-    if let Some(why) = guest.config.refusal_for_unknown_keys() {
+    if let Some(why) = guest.config.refusal_for_binding_keys() {
         return refuse(why);
     }
     if guest.config.disk_sharing == DiskSharing::Shared {

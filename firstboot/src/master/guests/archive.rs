@@ -380,7 +380,7 @@ impl ArchiveChooser<'_> {
 
 /// Refuses a guest whose restore could replace newer data by older.
 fn require_restorable(guest: &GuestConfig) -> Result<()> {
-    if let Some(why) = guest.refusal_for_unknown_keys() {
+    if let Some(why) = guest.refusal_for_binding_keys() {
         return Err(ErrorClass::Refused.error(why));
     }
     if guest.kind == GuestKind::Lxc && guest.disk_sharing == DiskSharing::Mixed {

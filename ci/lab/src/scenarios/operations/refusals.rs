@@ -28,7 +28,7 @@ fn obstacles(platform: Platform) -> Vec<(&'static str, &'static str)> {
             "local:101/old.raw, which still forbids a live migration",
         )),
         Platform::Pve9 => obstacles.extend([
-            ("holodisk0: new", "has holodisk0, which CIAS does not know"),
+            ("holodisk0: /srv/new", "has holodisk0, with a file"),
             (
                 "[before]\nvirtio1: local:101/old.raw",
                 "local:101/old.raw has snapshots",

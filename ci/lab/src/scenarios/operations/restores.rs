@@ -290,7 +290,7 @@ fn create_vms_of_pve9(rack: &Rack) -> Result<()> {
         back_up(rack, id)?;
         isolated.run(&format!("qm start {id}"))?;
     }
-    isolated.run("echo 'holodisk0: new' >>/etc/pve/local/qemu-server/118.conf")?;
+    isolated.run("echo 'holodisk0: /srv/new' >>/etc/pve/local/qemu-server/118.conf")?;
     rack.wait_until_guest_known(118)
 }
 

@@ -9,7 +9,7 @@ use cias_host::system::Sysroot;
 
 use super::settings::{GuestSettings, current_lines, parse_setting_line};
 use super::volume::{Storages, Volume, VolumeLocation, VolumeRole};
-use super::{GuestKind, host};
+use super::{GuestKind, binding_keys, host};
 use crate::pmxcfs::{self, NODES_DIR, STORAGE_CFG};
 use crate::storage;
 
@@ -233,8 +233,9 @@ pub struct GuestConfig {
     pub passthrough_keys: Vec<String>,
     /// The guest uses a PCI card or a whole disk of its node, so it cannot start elsewhere.
     pub is_bound_to_node: bool,
-    /// The keys that we do not know. They bind the guest to its node, and it never counts as shared.
-    pub unknown_keys: Vec<String>,
+    /// The keys that we do not know, and that name a file, device or volume of the node. Such a
+    /// guest never counts as shared.
+    pub binding_keys: Vec<String>,
     pub starts_at_boot: bool,
     pub is_template: bool,
     /// Root in this LXC container is not root on its node.
@@ -260,7 +261,8 @@ impl GuestConfig {
         let id = id.with_context(|| format!("{file}: its name contains no VMID"))?;
 
         let text = root.read_text(file)?;
-        let mut guest = Self::parse(kind, id, &text, &read_storages(root)?);
+        let storages = read_storages(root)?;
+        let mut guest = Self::parse(kind, id, &text, &storages);
 
         let host = host::of(root);
         let settings = GuestSettings::parse(kind, &text);
@@ -269,8 +271,8 @@ impl GuestConfig {
                 .passthrough_keys
                 .retain(|key| settings.get(key) != Some("socket"));
         }
-        guest.unknown_keys = host.unknown_keys(&settings);
-        if !guest.unknown_keys.is_empty() {
+        guest.binding_keys = binding_keys::find(host, &text, &storages, guest.disk_sharing);
+        if !guest.binding_keys.is_empty() {
             guest.is_bound_to_node = true;
             if guest.disk_sharing == DiskSharing::Shared {
                 guest.disk_sharing = DiskSharing::Mixed;
@@ -292,14 +294,14 @@ impl GuestConfig {
             .filter(move |volume| volume.role == role)
     }
 
-    /// Why CIAS neither moves nor restores the guest, if it has a key that we do not know.
-    pub fn refusal_for_unknown_keys(&self) -> Option<String> {
-        if self.unknown_keys.is_empty() {
+    /// Why CIAS neither moves nor restores the guest, if it has [`Self::binding_keys`].
+    pub fn refusal_for_binding_keys(&self) -> Option<String> {
+        if self.binding_keys.is_empty() {
             return None;
         }
         Some(format!(
-            "its configuration has {}, which CIAS does not know: remove that, or move the guest by hand",
-            self.unknown_keys.join(", ")
+            "its configuration has {}, with a file, device or volume that CIAS cannot move: remove that, or move the guest by hand",
+            self.binding_keys.join(", ")
         ))
     }
 
@@ -368,7 +370,7 @@ impl GuestConfig {
                 .next()
                 .is_some()
                 || disks().any(is_device_of_node),
-            unknown_keys: Vec::new(),
+            binding_keys: Vec::new(),
             starts_at_boot: settings.starts_at_boot(),
             is_template: settings.is_template(),
             is_unprivileged: settings.is_unprivileged(),

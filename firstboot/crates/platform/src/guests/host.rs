@@ -3,7 +3,6 @@
 use cias_host::system::Sysroot;
 
 use super::GuestKind;
-use super::settings::GuestSettings;
 use crate::Platform;
 use crate::storage::Storage;
 
@@ -40,8 +39,8 @@ pub trait GuestHost: Sync {
     /// Whether a guest's configuration can name a script on a storage, which root then runs.
     fn runs_hook_scripts(&self) -> bool;
 
-    /// The keys of a guest that may tie it to its node, because we do not know them.
-    fn unknown_keys(&self, settings: &GuestSettings) -> Vec<String>;
+    /// Whether we know what this key of a guest means.
+    fn knows_key(&self, key: &str) -> bool;
 }
 
 struct Pve3Guests;
@@ -88,13 +87,13 @@ impl GuestHost for Pve3Guests {
     }
 
     /// This release gets no new keys.
-    fn unknown_keys(&self, _settings: &GuestSettings) -> Vec<String> {
-        Vec::new()
+    fn knows_key(&self, _key: &str) -> bool {
+        true
     }
 }
 
 /// The keys of VMs in qemu-server 9.2 and of containers in pve-container 6.1, without their numbers.
-/// `lxc.*` is left out on purpose: such a line may name anything of the node.
+/// `lxc.*` is left out on purpose: only its value tells whether such a line needs the node.
 const PVE9_KEYS: &str = "acpi affinity agent allow-ksm amd-sev arch args audio autostart balloon bios boot \
     bootdisk cicustom cipassword citype ciupgrade ciuser cmode console cores cpu cpulimit cpuunits debug \
     description dev efidisk entrypoint env features freeze hookscript hostname hostpci hotplug hugepages ide \
@@ -149,16 +148,9 @@ impl GuestHost for Pve9Guests {
         true
     }
 
-    fn unknown_keys(&self, settings: &GuestSettings) -> Vec<String> {
-        let is_known = |key: &str| {
-            let name = key.trim_end_matches(char::is_numeric);
-            PVE9_KEYS.split(' ').any(|known| known == name)
-        };
-        settings
-            .entries()
-            .filter(|(key, _)| !is_known(key))
-            .map(|(key, _)| key.to_owned())
-            .collect()
+    fn knows_key(&self, key: &str) -> bool {
+        let name = key.trim_end_matches(char::is_numeric);
+        PVE9_KEYS.split(' ').any(|known| known == name)
     }
 }
 
@@ -199,7 +191,8 @@ mod tests {
             ("scsi1: smb:101/vm-101-disk-0.qcow2", DiskSharing::Shared),
             ("efidisk0: local-lvm:vm-101-disk-0", DiskSharing::Mixed),
             ("tpmstate0: local:101/vm-101-disk-1.raw", DiskSharing::Mixed),
-            ("holodisk0: a_mfs:101/new", DiskSharing::Mixed),
+            ("holodisk0: a_mfs:101/new", DiskSharing::Shared),
+            ("holodisk0: file=local-lvm:new,size=1G", DiskSharing::Mixed),
         ] {
             let guest = read(GuestKind::Vm, &format!("{shared}\\n{line}"));
             assert_eq!(guest.disk_sharing, wanted, "{line}");
@@ -207,11 +200,49 @@ mod tests {
     }
 
     #[test]
-    fn devices_and_unknown_keys_bind_a_guest_to_its_node() {
+    fn only_what_names_something_of_its_node_binds_a_guest() {
         for (kind, line, wanted) in [
             (GuestKind::Vm, "serial0: socket\\nusb0: spice", false),
             (GuestKind::Vm, "virtiofs0: photos", true),
-            (GuestKind::Vm, "holodisk0: x", true),
+            (GuestKind::Vm, "holodisk0: x", false),
+            (GuestKind::Vm, "holodisk0: /dev/sdb", true),
+            (
+                GuestKind::Vm,
+                "holodisk0: x\\n[old]\\nholodisk0: /dev/sdb",
+                false,
+            ),
+            (
+                GuestKind::Vm,
+                "holodisk0: a_mfs:101/new\\nscsi0: local-lvm:old",
+                true,
+            ),
+            (GuestKind::Vm, "npu0: mapping=card", true),
+            (GuestKind::Lxc, "#see: /srv\\nentrypoint: /run.sh", false),
+            (
+                GuestKind::Lxc,
+                "lxc.signal.halt: SIGTERM\\nlxc.init.cwd: /app",
+                false,
+            ),
+            (GuestKind::Lxc, "lxc.environment.runtime: PATH=/bin", false),
+            (GuestKind::Lxc, "lxc.idmap: u 0 100000 65536", false),
+            (
+                GuestKind::Lxc,
+                "lxc.cgroup2.devices.allow: c 10:200 rwm",
+                false,
+            ),
+            (GuestKind::Lxc, "lxc.cgroup2.devices.allow: b 8:1 rwm", true),
+            (
+                GuestKind::Lxc,
+                "lxc.mount.entry: /dev/net/tun dev/net/tun",
+                false,
+            ),
+            (
+                GuestKind::Lxc,
+                "lxc.mount.entry: /dev/dri a\\nlxc.mount.entry: tmpfs b",
+                true,
+            ),
+            (GuestKind::Lxc, "lxc.hook.pre-start = /root/hook", true),
+            (GuestKind::Lxc, "lxc.net.1.link: eno2", true),
             (GuestKind::Lxc, "features: nesting=1", false),
             (GuestKind::Lxc, "dev0: /dev/dri/card0", true),
             (GuestKind::Lxc, "mp0: /srv/photos,mp=/photos", true),

@@ -1,6 +1,7 @@
 //! VMs and containers: their configurations, and the programs that act on them.
 
 pub mod archive_link;
+mod binding_keys;
 pub mod commands;
 pub mod config;
 pub mod ha;

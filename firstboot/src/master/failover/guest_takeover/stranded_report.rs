@@ -87,7 +87,7 @@ fn outcomes(root: &Sysroot, name: &str, lost: &LostNode) -> Result<BTreeMap<u32,
 }
 
 fn reason_to_stay(guest: &GuestConfig, node: &str) -> String {
-    if let Some(why) = guest.refusal_for_unknown_keys() {
+    if let Some(why) = guest.refusal_for_binding_keys() {
         return format!("STAYS THERE: {why}");
     }
     let reason = if guest.is_bound_to_node {
@@ -118,7 +118,7 @@ mod tests {
              /etc/pve/nodes/a/qemu-server/101.conf = scsi0: ceph:vm-101-disk-0\n\
              /etc/pve/nodes/b/qemu-server/102.conf = scsi0: ceph:vm-102-disk-0\n\
              /etc/pve/nodes/b/qemu-server/103.conf = scsi0: ceph:vm-103-disk-0\n\
-             /etc/pve/nodes/b/qemu-server/104.conf = holodisk0: x\n\
+             /etc/pve/nodes/b/qemu-server/104.conf = holodisk0: /dev/x\n\
              /etc/pve/nodes/b/qemu-server/105.conf = onboot: 1\n\
              /etc/pve/nodes/b/lxc/110.conf = onboot: 1\\nrootfs: local-lvm:vm-110-disk-0\n",
         );

@@ -1,0 +1,86 @@
+//! Decides by their values whether raw `lxc.*` lines, and keys that Proxmox VE has added since we
+//! were written, tie a guest to its node.
+
+use std::path::Path;
+
+use super::config::DiskSharing;
+use super::host::GuestHost;
+use super::settings::current_lines;
+use super::volume::{Storages, VolumeLocation};
+use crate::storage::MOOSEFS_MOUNT_POINT;
+
+/// The beginnings of the keys whose paths are inside the container.
+const KEYS_WITH_GUEST_PATHS: [&str; 3] = ["lxc.apparmor.", "lxc.environment", "lxc.init."];
+
+const PATHS_ON_EVERY_NODE: [&str; 9] = [
+    "/dev/fuse",
+    "/dev/kmsg",
+    "/dev/net",
+    "/dev/null",
+    "/dev/random",
+    "/dev/urandom",
+    "/etc/pve",
+    "/usr/share/lxc/config",
+    MOOSEFS_MOUNT_POINT,
+];
+
+/// Those keys in the configuration `text` that tie its guest. `sharing` is that of its known disks.
+pub(super) fn find(
+    host: &dyn GuestHost,
+    text: &str,
+    storages: &Storages,
+    sharing: DiskSharing,
+) -> Vec<String> {
+    // We could neither copy nor restore such a volume along with the guest's local disks.
+    let is_immovable_volume = |word: &str| {
+        let storage = word
+            .split_once(':')
+            .and_then(|(name, _)| storages.get(name));
+        storage.is_some_and(|storage| {
+            sharing != DiskSharing::Shared || VolumeLocation::of(storage) == VolumeLocation::Local
+        })
+    };
+
+    // Unlike other keys, those of LXC may be repeated, and may end with `=`.
+    let mut keys = Vec::new();
+    for (key, value) in current_lines(text).filter_map(|line| line.split_once([':', '='])) {
+        let key = key.trim_end();
+        if !key.starts_with(char::is_alphabetic)
+            || host.knows_key(key)
+            || KEYS_WITH_GUEST_PATHS
+                .iter()
+                .any(|start| key.starts_with(start))
+        {
+            continue;
+        }
+        let mut words = value.split([' ', '\t', ',', '=', '"', '\'']);
+        if names_device(key, value.trim())
+            || words.any(|word| is_path_of_node(word) || is_immovable_volume(word))
+        {
+            keys.push(key.to_owned());
+        }
+    }
+    keys.sort();
+    keys.dedup();
+    keys
+}
+
+fn names_device(key: &str, value: &str) -> bool {
+    match key.split('.').collect::<Vec<_>>()[..] {
+        ["lxc", "net" | "network", .., "link"] => true,
+        // A character device also needs a line that mounts it.
+        ["lxc", _, "devices", "allow"] => value.starts_with('b'),
+        // Proxmox VE names PCI and USB devices with these options.
+        _ => value
+            .split(',')
+            .any(|option| option.starts_with("host=") || option.starts_with("mapping=")),
+    }
+}
+
+fn is_path_of_node(word: &str) -> bool {
+    let path = Path::new(word);
+    path.is_absolute()
+        && !PATHS_ON_EVERY_NODE
+            .iter()
+            .any(|common| path.starts_with(common))
+}
