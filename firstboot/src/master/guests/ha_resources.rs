@@ -25,6 +25,8 @@ use crate::services::gateway;
 /// With fewer votes, the loss of one node would make the others fence themselves.
 const MIN_VOTES: u32 = 3;
 
+const UUID_OPTION: &str = "uuid=";
+
 /// What is known of one guest of this node.
 #[derive(Clone, Copy, Debug)]
 #[expect(clippy::struct_excessive_bools, reason = "independent facts")]
@@ -154,15 +156,18 @@ pub(crate) fn update(system: &System, site: &Site, own_name: &str) -> Result<()>
             }
 
             let conflict = describe_conflict(root, &jobs, own_name, &guest)?;
+            let resource = resources.get(&id).copied();
+            let identity = read_identity(root, own_name, &guest)?;
+            let was_added = update_record(root, &guest, &identity, resource.is_some())?;
             let change = decide(GuestFacts {
                 is_eligible: is_eligible(site, gateway, votes, &guest),
                 has_conflict: conflict.is_some(),
                 is_running: running.contains(&id),
-                resource: resources.get(&id).copied(),
-                was_added: root.try_exists(&record_file(id))?,
+                resource,
+                was_added,
             });
             if let Some(change) = change {
-                apply(system, &guest, change)?;
+                apply(system, &guest, &identity, change)?;
             }
             if let (Some(ResourceChange::Remove), Some(conflict)) = (change, conflict) {
                 mail_removal(system, site, id, conflict);
@@ -173,6 +178,50 @@ pub(crate) fn update(system: &System, site: &Site, own_name: &str) -> Result<()>
         release_idle_watchdog(system)?;
     }
     forget_destroyed_guests(root)
+}
+
+/// The words that tell a guest from an earlier one with its id: its UUID, or else its MAC addresses.
+fn read_identity(root: &Sysroot, node: &str, guest: &GuestConfig) -> Result<String> {
+    let settings = GuestSettings::read(root, guest.kind, &guest.kind.config_file(node, guest.id))?;
+    let mut smbios = settings.get("smbios1").unwrap_or_default().split(',');
+    Ok(
+        match smbios.find(|option| option.starts_with(UUID_OPTION)) {
+            Some(uuid) => uuid.to_lowercase(),
+            None => guest.macs.iter().cloned().collect::<Vec<_>>().join(" "),
+        },
+    )
+}
+
+/// Keeps a guest's record current, or removes that of an earlier guest with its id. Returns whether
+/// this guest has one. An empty record, which 0.3.0 writes, fits every guest.
+fn update_record(
+    root: &Sysroot,
+    guest: &GuestConfig,
+    identity: &str,
+    has_resource: bool,
+) -> Result<bool> {
+    let record = root.path(&record_file(guest.id));
+    let Some(recorded) = files::read_editable(&record)? else {
+        return Ok(false);
+    };
+    let is_same = recorded.is_empty()
+        || identity.is_empty()
+        || recorded.split(' ').any(|word| identity.contains(word));
+    if !is_same && !has_resource {
+        files::remove(&record)?;
+        return Ok(false);
+    }
+
+    // A new NIC must not bring back a resource that the administrator has removed.
+    let wanted = if has_resource || identity.starts_with(UUID_OPTION) {
+        identity
+    } else {
+        ""
+    };
+    if recorded != wanted {
+        pmxcfs::write_shared(&record, wanted)?;
+    }
+    Ok(true)
 }
 
 /// The administrator may not expect that a start order or a backup job costs a guest its protection.
@@ -195,7 +244,12 @@ fn stays_running(root: &Sysroot, guest: &GuestConfig) -> bool {
         && local::guests_with_processes(root, guest.kind).contains(&guest.id)
 }
 
-fn apply(system: &System, guest: &GuestConfig, change: ResourceChange) -> Result<()> {
+fn apply(
+    system: &System,
+    guest: &GuestConfig,
+    identity: &str,
+    change: ResourceChange,
+) -> Result<()> {
     let &GuestConfig { id, kind, .. } = guest;
     let record = system.root.path(&record_file(id));
     if change == ResourceChange::Remove {
@@ -218,7 +272,7 @@ fn apply(system: &System, guest: &GuestConfig, change: ResourceChange) -> Result
         }
         log::info!("guests: {id} is a resource of ha-manager now");
     }
-    pmxcfs::write_shared(&record, "")
+    pmxcfs::write_shared(&record, identity)
 }
 
 /// After its last resource is gone, ha-manager keeps the watchdog armed for up to 15 minutes, in
@@ -470,6 +524,33 @@ mod tests {
 
             assert_eq!(commands[1..], ["ha-manager remove ct:110"], "{text}");
             assert!(!tree.root().exists(&record_file(110)), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_new_guest_under_an_old_id_is_added_and_one_that_was_removed_by_hand_is_not() {
+        let nic = "net0: hwaddr=BC:24:11:00:00:01";
+        let other_nic = "net0: hwaddr=BC:24:11:00:00:02";
+        let uuid = "smbios1: uuid=1";
+        // The stand-in adds no resource, so each later update finds it removed.
+        for (versions, additions) in [
+            (&[nic, other_nic][..], 2),
+            (&[nic, &format!("{nic}\nnet1: hwaddr=BC:24:11:00:00:03")], 1),
+            (&[nic, nic, other_nic], 1),
+            (&[uuid, uuid, "smbios1: uuid=2"], 2),
+            (&[uuid, &format!("{uuid},serial=x\n{nic}")], 1),
+            (&["", uuid], 1),
+            (&["", uuid, "smbios1: uuid=2"], 2),
+        ] {
+            let tree = node_in_cluster_of(3, "");
+            let fake = Pve9Fake::default();
+            let site = cias_site::testing::example_site();
+            for version in versions {
+                let file = tree.root().path("/etc/pve/nodes/n1/lxc/110.conf");
+                put(&file, format!("onboot: 1\n{version}\n"));
+                update(&fake.on(tree.root()), &site, "n1").unwrap();
+            }
+            assert_eq!(fake.lines().len(), additions, "{versions:?}");
         }
     }
 }
