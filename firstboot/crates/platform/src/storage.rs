@@ -108,6 +108,13 @@ pub trait StorageApi: Sync {
     /// archives.
     fn initial_properties(&self, max_backups: u8) -> Properties;
 
+    /// The property by which a manual backup prunes a storage. `vzdump.conf` has its default.
+    fn retention_property(&self) -> &'static str;
+
+    /// A value of that property that keeps what the `current` one and the `rules` of
+    /// `backup.retention` keep. `None` if the current one does.
+    fn raised_retention(&self, current: Option<&str>, rules: &str) -> Option<String>;
+
     /// The content types that a directory for guests takes beyond those of every platform.
     fn extra_content(&self) -> &'static [&'static str];
 
@@ -145,7 +152,18 @@ impl StorageApi for Pve3Storages {
     }
 
     fn initial_properties(&self, max_backups: u8) -> Properties {
-        vec![("maxfiles", max_backups.to_string())]
+        vec![(self.retention_property(), max_backups.to_string())]
+    }
+
+    fn retention_property(&self) -> &'static str {
+        "maxfiles"
+    }
+
+    fn raised_retention(&self, current: Option<&str>, rules: &str) -> Option<String> {
+        let wanted = *retention_counts(rules).get("keep-last")?;
+        let current: u32 = current.unwrap_or("1").parse().ok()?;
+        // 0 keeps all.
+        (current != 0 && current < wanted).then(|| wanted.to_string())
     }
 
     fn extra_content(&self) -> &'static [&'static str] {
@@ -191,7 +209,36 @@ impl StorageApi for Pve9Storages {
     }
 
     fn initial_properties(&self, max_backups: u8) -> Properties {
-        vec![("prune-backups", format!("keep-last={max_backups}"))]
+        vec![(
+            self.retention_property(),
+            format!("keep-last={max_backups}"),
+        )]
+    }
+
+    fn retention_property(&self) -> &'static str {
+        "prune-backups"
+    }
+
+    fn raised_retention(&self, current: Option<&str>, rules: &str) -> Option<String> {
+        let current = retention_counts(current?);
+        if current.is_empty() || current.contains_key("keep-all") {
+            return None;
+        }
+
+        let mut raised = current.clone();
+        for (rule, count) in retention_counts(rules) {
+            // Proxmox VE refuses this rule beside others.
+            if rule == "keep-all" {
+                return Some(rules.to_owned());
+            }
+            let kept = raised.entry(rule).or_default();
+            *kept = count.max(*kept);
+        }
+        let parts: Vec<String> = raised
+            .iter()
+            .map(|(rule, count)| format!("{rule}={count}"))
+            .collect();
+        (raised != current).then(|| parts.join(","))
     }
 
     fn extra_content(&self) -> &'static [&'static str] {
@@ -218,6 +265,16 @@ impl StorageApi for Pve9Storages {
     fn takes_secrets(&self) -> bool {
         true
     }
+}
+
+/// The rules in a value of `prune-backups` that keep anything.
+fn retention_counts(rules: &str) -> BTreeMap<&str, u32> {
+    rules
+        .split(',')
+        .filter_map(|rule| rule.trim().split_once('='))
+        .filter_map(|(rule, count)| Some((rule, count.parse().ok()?)))
+        .filter(|(_, count)| *count > 0)
+        .collect()
 }
 
 /// The storages of the node at `root`.

@@ -60,6 +60,9 @@ pub struct AppliedStorages {
     /// See [`plan_image_defaults`]. Releases up to 0.3.0 do not know this.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     has_image_defaults: bool,
+    /// The `backup.retention` to which [`plan_retention`] has raised a storage, by its id.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    retention: BTreeMap<String, String>,
 }
 
 impl AppliedStorages {
@@ -84,6 +87,7 @@ impl AppliedStorages {
                 .collect(),
             has_gateway,
             has_image_defaults: false,
+            retention: BTreeMap::new(),
         }
     }
 
@@ -290,6 +294,59 @@ fn missing_image_defaults(api: &dyn StorageApi, storage: &Storage) -> Properties
         missing.push(("content", merged_content(content, None, &extra)));
     }
     missing
+}
+
+/// Raises the limit of the storage `id` to `backup.retention`, because a manual backup prunes by
+/// that limit. This happens once for each value, and never lowers it: other jobs may rely on it.
+pub(super) fn plan_retention(
+    api: &dyn StorageApi,
+    site: &Site,
+    id: &str,
+    found: &BTreeMap<String, Storage>,
+    vzdump_conf: &str,
+    applied: &AppliedStorages,
+    plan: &mut StoragePlan,
+) {
+    let property = api.retention_property();
+    let has_declared_limit = site
+        .storage
+        .iter()
+        .any(|entry| entry.name == id && entry.options.contains_key(property));
+    let Some(rules) = site
+        .backup
+        .retention
+        .as_ref()
+        .filter(|_| !has_declared_limit)
+    else {
+        return;
+    };
+
+    let added = plan.actions.iter().find_map(|action| match action {
+        StorageAction::Add(wanted) if wanted.id == id => Some(&wanted.initial),
+        _ => None,
+    });
+    if added.is_some() || applied.retention.get(id) != Some(rules) {
+        let own_limit = match (added, found.get(id)) {
+            (Some(initial), _) => initial
+                .iter()
+                .find(|(name, _)| *name == property)
+                .map(|(_, value)| value),
+            (None, Some(storage)) => storage.properties.get(property),
+            (None, None) => return,
+        };
+        let default_limit = vzdump_conf
+            .lines()
+            .rev()
+            .find_map(|line| line.strip_prefix(property)?.strip_prefix(':'));
+        let limit = own_limit
+            .map(String::as_str)
+            .or(default_limit.map(str::trim));
+        if let Some(raised) = api.raised_retention(limit, rules) {
+            plan.actions
+                .push(StorageAction::Set(id.to_owned(), vec![(property, raised)]));
+        }
+    }
+    plan.applied.retention.insert(id.to_owned(), rules.clone());
 }
 
 fn plan_properties(
@@ -578,5 +635,33 @@ mod tests {
                 .iter()
                 .any(|line| line.contains("nas-1"))
         );
+    }
+
+    #[test]
+    fn a_limit_is_raised_to_the_retention_and_never_lowered() {
+        let pve3: &dyn StorageApi = &storage::Pve3Storages;
+        let pve9: &dyn StorageApi = &storage::Pve9Storages;
+        for (api, current, rules, wanted) in [
+            (pve3, None, "keep-last=7", Some("7")),
+            (pve3, Some("9"), "keep-last=7", None),
+            (pve3, Some("0"), "keep-last=7", None),
+            (pve9, None, "keep-last=7", None),
+            (pve9, Some("keep-all=1"), "keep-last=7", None),
+            (pve9, Some("keep-last=0"), "keep-last=7", None),
+            (pve9, Some("keep-last=9"), "keep-last=7", None),
+            (pve9, Some("keep-last=1"), "keep-all=1", Some("keep-all=1")),
+            (
+                pve9,
+                Some("keep-all=0,keep-last=1,keep-yearly=2"),
+                "keep-last=3,keep-daily=7",
+                Some("keep-daily=7,keep-last=3,keep-yearly=2"),
+            ),
+        ] {
+            assert_eq!(
+                api.raised_retention(current, rules).as_deref(),
+                wanted,
+                "{current:?} {rules}"
+            );
+        }
     }
 }

@@ -30,6 +30,9 @@ use crate::state::step::{Step, StepFinding};
 const DUMP_LINK: &str = "/mnt/mfs/dump";
 const DUMP_TARGET: &str = "backup/dump";
 
+/// This node's defaults for backups.
+const VZDUMP_CONF: &str = "/etc/vzdump.conf";
+
 /// How long one `pvesm` command may take. It accesses the storage that it defines.
 const PVESM_TIMEOUT: Duration = Duration::from_mins(2);
 
@@ -71,6 +74,22 @@ fn plan_storages(
     let applied = record.applied.clone().with_gateway(has_gateway);
     let mut plan = config::plan_storages(&found, &applied, wanted);
     config::plan_image_defaults(api, &found, &applied, &mut plan);
+
+    let backup_storage = site
+        .backup
+        .storage
+        .as_deref()
+        .unwrap_or(BackupStorages::new(is_diskless).guests);
+    let vzdump_conf = files::read_editable(&root.path(VZDUMP_CONF))?.unwrap_or_default();
+    config::plan_retention(
+        api,
+        site,
+        backup_storage,
+        &found,
+        &vzdump_conf,
+        &applied,
+        &mut plan,
+    );
     Ok((record, plan))
 }
 
@@ -699,5 +718,43 @@ mod tests {
                 .unwrap()
                 .contains("--maxfiles 30")
         );
+    }
+
+    #[test]
+    fn the_backup_storage_follows_the_retention_unless_the_administrator_has_set_a_limit() {
+        let tree = node();
+        let root = tree.root();
+        let fake = pvesm(&tree);
+        let limit_after = |id: &str, count: u8, more: &str| {
+            let mut step = storages();
+            step.site.storage = from_text(&(example() + more)).unwrap().storage;
+            step.site.backup.storage = (id != "a_mfs").then(|| id.to_owned());
+            step.site.backup.retention = Some(format!("keep-last={count}"));
+            let system = fake.on(tree.root());
+            step.apply(&system).unwrap();
+            assert_eq!(step.check(&system).unwrap().todo, [""; 0]);
+            defined_storages(&root).unwrap()[id]
+                .properties
+                .get("maxfiles")
+                .cloned()
+                .unwrap_or_default()
+        };
+        assert_eq!(limit_after("a_mfs", 7, ""), "7");
+
+        let edited = root
+            .read_text(STORAGE_CFG)
+            .unwrap()
+            .replace("maxfiles 7", "maxfiles 2");
+        std::fs::write(root.path(STORAGE_CFG), edited + "dir: usb\n\tmaxfiles 3\n").unwrap();
+        assert_eq!(limit_after("a_mfs", 7, ""), "2");
+        assert_eq!(limit_after("a_mfs", 8, ""), "8");
+
+        let usb = "[[storage]]\nname = 'usb'\ntype = 'dir'\npath = '/usb'\n";
+        assert_eq!(limit_after("usb", 8, &format!("{usb}maxfiles = 3\n")), "3");
+        assert_eq!(limit_after("usb", 8, usb), "8");
+
+        std::fs::write(root.path(VZDUMP_CONF), "maxfiles: 10\n").unwrap();
+        assert_eq!(limit_after("nas-1", 8, ""), "");
+        assert_eq!(limit_after("nas-1", 11, ""), "11");
     }
 }
