@@ -135,7 +135,7 @@ fn nodes_that_share_a_line_of_cluster_conf_are_all_found() {
             "/etc/pve/cluster.conf",
             &record("pmxcfs-files", line).stdout,
         )]);
-        assert_eq!(conf::configured_nodes(&root), wanted);
+        assert_eq!(conf::configured_nodes(&root).unwrap(), wanted);
     }
 }
 

@@ -212,7 +212,9 @@ fn hears_node_without_keys(root: &Sysroot) -> bool {
     let Some(view) = ElectorView::read_fresh(root) else {
         return false;
     };
-    let peers = peers::all(root);
+    let Ok(peers) = peers::all(root) else {
+        return true;
+    };
     let has_keys = |address| {
         peers
             .iter()

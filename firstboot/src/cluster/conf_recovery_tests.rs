@@ -50,7 +50,11 @@ fn a_lone_node_that_boots_without_its_list_gets_it_back_and_any_other_waits_for_
         if let Some(name) = wanted {
             done.unwrap();
             node.assert_member(&context);
-            assert_eq!(conf::configured_nodes(&node.root()), [name], "{context}");
+            assert_eq!(
+                conf::configured_nodes(&node.root()).unwrap(),
+                [name],
+                "{context}"
+            );
         } else {
             assert_eq!(
                 ErrorClass::of(&done.unwrap_err()),
@@ -76,7 +80,7 @@ fn a_quorate_cluster_gets_its_conf_back_from_the_local_copy() {
             "an edit that is under way is left alone"
         );
         assert_eq!(
-            conf::configured_nodes(&node.root()),
+            conf::configured_nodes(&node.root()).unwrap(),
             if wanted { before } else { &[] }
         );
         assert_eq!(restore_conf_with_quorum(&system).is_ok(), wanted);

@@ -54,7 +54,7 @@ impl LoneQuorumRestorer {
 
         let ledger = ledger_store::read(root)?;
         let configured = [
-            conf::read_shared(root).node_names(),
+            conf::read_shared(root)?.node_names(),
             conf::read_local(root).node_names(),
         ]
         .map(|nodes| without_first_newcomer(nodes, &ledger));

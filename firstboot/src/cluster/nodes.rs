@@ -111,7 +111,7 @@ pub fn read(root: &Sysroot) -> Result<Vec<NodeRow>> {
             .read_trimmed(&pmxcfs::cias::node_status(name))
             .and_then(|text| serde_json::from_str::<PublishedStatus>(&text).ok());
         let is_member = entry.state == LedgerState::Member;
-        NodeRow {
+        Ok(NodeRow {
             machine: entry.machine,
             name: name.clone(),
             role: published
@@ -120,15 +120,15 @@ pub fn read(root: &Sysroot) -> Result<Vec<NodeRow>> {
             address: entry.identity.address,
             ledger_state: entry.state.name(),
             online: is_member && members.is_online(name),
-            in_maintenance: is_member && root.exists(&peers::maintenance_marker(name)),
+            in_maintenance: is_member && root.try_exists(&peers::maintenance_marker(name))?,
             version: published
                 .as_ref()
                 .map(|published| published.version.clone()),
             last_contact: published.map(|published| published.at),
             package_mismatch: mismatch::published(root, name).map(|mismatch| mismatch.summary()),
-        }
+        })
     };
-    Ok(ledger.entries().map(row).collect())
+    ledger.entries().map(row).collect()
 }
 
 /// The lines of the list as a table; none if it is empty. `now` is in Unix time.

@@ -5,7 +5,7 @@
 
 use std::net::Ipv4Addr;
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use cias_election::founder::ledger::LedgerState;
 use cias_host::files;
 use cias_host::outcome::ErrorClass;
@@ -77,9 +77,20 @@ pub(crate) fn maintenance_marker(name: &str) -> String {
     format!("{}/{name}", pmxcfs::cias::MAINTENANCE_DIR)
 }
 
-/// All members by address, this node among them.
-pub fn all(root: &Sysroot) -> Vec<ClusterPeer> {
-    root.read_json(PEERS_FILE).unwrap_or_default()
+/// All members by address, this node among them; none before it is in a cluster.
+pub fn all(root: &Sysroot) -> Result<Vec<ClusterPeer>> {
+    let peers = root
+        .try_read_json(PEERS_FILE)
+        .context("the members are unknown until the agent lists them again, which needs quorum")?;
+    Ok(peers.unwrap_or_default())
+}
+
+/// Like [`all`], for work that must go on with an unreadable list, and is safe without it.
+pub(crate) fn all_or_warn(root: &Sysroot) -> Vec<ClusterPeer> {
+    all(root).unwrap_or_else(|error| {
+        log::warn!("{error:#}");
+        Vec::new()
+    })
 }
 
 /// Does what the administrator has `typed` name the node with this name and address?
@@ -93,7 +104,7 @@ pub(crate) fn matches_node(typed: &str, name: &str, address: Ipv4Addr) -> bool {
 
 /// The member with this name or address.
 pub(crate) fn find(root: &Sysroot, typed: &str) -> Result<ClusterPeer> {
-    let peers = all(root);
+    let peers = all(root)?;
     if let Some(peer) = peers
         .iter()
         .find(|peer| matches_node(typed, &peer.name, peer.address))
@@ -116,8 +127,8 @@ pub fn refresh(root: &Sysroot, me: &str) -> Result<bool> {
     }
 
     let ledger = ledger_store::read(root)?;
-    let configured = conf::configured_nodes(root);
-    let old_peers = all(root);
+    let configured = conf::configured_nodes(root)?;
+    let old_peers = all_or_warn(root);
     let identities: Vec<_> = ledger
         .entries()
         .filter(|entry| {
@@ -145,16 +156,16 @@ pub fn refresh(root: &Sysroot, me: &str) -> Result<bool> {
             .keys
             .clone()
     };
-    let peers: Vec<ClusterPeer> = identities
-        .iter()
-        .map(|identity| ClusterPeer {
+    let mut peers = Vec::new();
+    for identity in identities {
+        peers.push(ClusterPeer {
             name: identity.name.clone(),
             address: identity.address,
             keys: NodeSshKeys::read_published(root, &identity.name)
                 .or_else(|| old_keys(&identity.name)),
-            in_maintenance: root.exists(&maintenance_marker(&identity.name)),
-        })
-        .collect();
+            in_maintenance: root.try_exists(&maintenance_marker(&identity.name))?,
+        });
+    }
     save(root, &peers)?;
     Ok(true)
 }

@@ -27,7 +27,7 @@ pub(crate) enum QdeviceState {
 
 impl QdeviceState {
     pub(crate) fn read(root: &Sysroot, site: &Site) -> Result<Self> {
-        let conf = conf::read_shared(root);
+        let conf = conf::read_shared(root)?;
         ensure!(
             !conf.nodes.is_empty(),
             "the cluster's configuration cannot be read: `cias doctor` shows why"
@@ -66,10 +66,10 @@ pub(crate) fn is_watched(root: &Sysroot, site: &Site) -> bool {
 }
 
 /// Whether the cluster has a QDevice that nobody but the administrator adapts to joins and removals.
-pub(crate) fn is_set_up_by_hand(root: &Sysroot) -> bool {
-    let conf = conf::read_shared(root);
+pub(crate) fn is_set_up_by_hand(root: &Sysroot) -> Result<bool> {
+    let conf = conf::read_shared(root)?;
     let recorded = root.read_trimmed(QDEVICE_RECORD);
-    conf.qdevice_votes > 0 && (recorded.is_none() || recorded != conf.qdevice_host)
+    Ok(conf.qdevice_votes > 0 && (recorded.is_none() || recorded != conf.qdevice_host))
 }
 
 #[cfg(test)]

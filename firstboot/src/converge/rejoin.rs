@@ -106,7 +106,7 @@ impl FormerNode {
 pub(crate) fn wait_for_membership_verdict(root: &Sysroot) -> Result<()> {
     // Only nodes that vote are ever removed.
     let may_be_removed = role::is_voting(root)
-        && peers::all(root).len() > 1
+        && !peers::all(root).is_ok_and(|peers| peers.len() <= 1)
         && pause::ensure_not_paused(root).is_ok();
     if !may_be_removed || pmxcfs::is_mounted(root) {
         return Ok(());

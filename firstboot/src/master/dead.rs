@@ -28,7 +28,7 @@ pub fn run(
     command::logged(root, "cias dead", MASTER_LOG, |_| {
         let site = installed::load(root)?;
         pmxcfs::require_mounted(root)?;
-        let nodes = conf::configured_nodes(root);
+        let nodes = conf::configured_nodes(root)?;
         let name = nodes
             .iter()
             .find(|name| is_named(name, node))

@@ -161,7 +161,7 @@ fn require_all_nodes_for(changed_keys: &BTreeSet<String>, absent: &[ClusterPeer]
 /// Has every node but the `updated` ones fetch the file, even one that has joined meanwhile. This
 /// comes last, so that a file with which a node has failed spreads no further.
 fn mark_missing_nodes(root: &Sysroot, updated: &[ClusterPeer]) -> Result<()> {
-    for peer in peers::all(root) {
+    for peer in peers::all(root)? {
         let is_missed = updated.iter().all(|other| other.name != peer.name);
         site_file::set_missed(root, &peer.name, is_missed)?;
     }

@@ -84,7 +84,7 @@ fn absence_note(chunkservers: &[ChunkserverUsage], nodes: &[ClusterPeer]) -> Opt
 /// Appends the [`absence_note`] to `line`, if there is one.
 fn with_absence_note(line: String, local_node: &LocalNode, server: &MetadataClient) -> String {
     let chunkservers = server.usage().unwrap_or_default();
-    match absence_note(&chunkservers, &peers::all(local_node.root)) {
+    match absence_note(&chunkservers, &peers::all_or_warn(local_node.root)) {
         Some(note) => format!("{line}; {note}"),
         None => line,
     }

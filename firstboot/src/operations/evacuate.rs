@@ -78,7 +78,7 @@ impl Evacuation {
         let root = local_node.root;
         let me = &local_node.identity.name;
         let view = local_node.wait_for_master()?;
-        if let Some(outdated) = peers::all(root)
+        if let Some(outdated) = peers::all(root)?
             .iter()
             .find(|peer| peer.keys.is_none() && view.is_reachable(&peer.name))
         {
@@ -348,7 +348,7 @@ fn refresh_gateway_archives(local_node: &LocalNode, gateway: u32) -> Result<()> 
     from_peer::announce_own_archive(local_node.root)?;
 
     let view = local_node.wait_for_master()?;
-    for peer in peers::all(local_node.root) {
+    for peer in peers::all(local_node.root)? {
         if view.is_reachable(&peer.name) {
             local_node.request(&peer, request::KeepGatewayArchive)?;
         }

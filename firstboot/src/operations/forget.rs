@@ -61,12 +61,14 @@ pub(super) fn ledger_entry(local_node: &LocalNode, name_or_address: &str) -> Res
             entry.identity.address,
         )
     });
-    found.cloned().ok_or_else(|| {
-        let names = conf::configured_nodes(local_node.root).join(", ");
-        ErrorClass::BadInput.error(format!(
-            "{name_or_address:?} is not a node of the cluster, whose nodes are: {names}"
-        ))
-    })
+    if let Some(entry) = found {
+        return Ok(entry.clone());
+    }
+
+    let names = conf::configured_nodes(local_node.root)?.join(", ");
+    Err(ErrorClass::BadInput.error(format!(
+        "{name_or_address:?} is not a node of the cluster, whose nodes are: {names}"
+    )))
 }
 
 /// Refuses if the node was retired when `entry` was read, and its server has got that identity back
@@ -130,7 +132,7 @@ fn replace_departed_vote(local_node: &LocalNode, departed: &str) -> Result<()> {
 
     // pmxcfs shows a node as offline a moment before corosync has counted the votes again.
     let members = Members::read(root)?.unwrap_or_default();
-    let conf = conf::read_shared(root);
+    let conf = conf::read_shared(root)?;
     if conf.is_sure_of_quorum(|name| members.is_online(name)) {
         return Ok(());
     }
@@ -227,7 +229,7 @@ pub(super) fn forget_node(
     }
 
     done.follow_ups
-        .extend(arm_after_departure(local_node, name));
+        .extend(arm_after_departure(local_node, name)?);
     done.steps.push(format!(
         "{name} is no member any more, and {address} is retired"
     ));
@@ -290,14 +292,14 @@ fn remove_from_conf(local_node: &LocalNode, name: &str) -> Result<()> {
 }
 
 /// Arms the HA manager on the nodes that `departed` has disarmed, even if it died before it had left.
-fn arm_after_departure(local_node: &LocalNode, departed: &str) -> Vec<String> {
-    let mut nodes = peers::all(local_node.root);
+fn arm_after_departure(local_node: &LocalNode, departed: &str) -> Result<Vec<String>> {
+    let mut nodes = peers::all(local_node.root)?;
     nodes.retain(|peer| peer.name != departed && local_node.is_reachable(&peer.name));
-    disarm::arm_nodes(
+    Ok(disarm::arm_nodes(
         local_node,
         &nodes,
         &disarm::operation_name("cias leave", departed),
-    )
+    ))
 }
 
 fn notify_of_removal(local_node: &LocalNode, record: &RemovalRecord, done: &mut OperationReport) {
@@ -380,7 +382,7 @@ fn clean_up_after(
         }
     }
 
-    if qdevice::is_set_up_by_hand(root) {
+    if qdevice::is_set_up_by_hand(root)? {
         follow_ups.push(format!(
             "the QDevice was set up for another number of nodes: {}",
             conf::QDEVICE_REMEDY

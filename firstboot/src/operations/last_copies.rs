@@ -90,7 +90,7 @@ pub(crate) fn ensure_copied(local_node: &LocalNode) -> Result<bool> {
         return Ok(false);
     }
 
-    let others = OtherChunkservers::of(&local_node.identity.name, &peers::all(root), &usage);
+    let others = OtherChunkservers::of(&local_node.identity.name, &peers::all(root)?, &usage);
     let chunks = server.chunk_matrix(true).context(context)?;
     // A draining chunkserver reports the size 0.
     let is_another_draining = usage.iter().any(|chunkserver| {

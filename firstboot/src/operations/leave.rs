@@ -124,7 +124,7 @@ fn require_others_can_carry_on(local_node: &LocalNode) -> Result<()> {
     if local_node.refresh_peers()?.len() < 2 {
         return Err(refused("this is the only node of its cluster"));
     }
-    if let Some(unreachable) = local_node.nodes_needed_for_majority() {
+    if let Some(unreachable) = local_node.nodes_needed_for_majority()? {
         return Err(refused(format!(
             "the nodes that stay would have no majority: first power on or remove {unreachable}"
         )));
@@ -171,7 +171,7 @@ fn leave_cluster(local_node: &LocalNode, notice: &RemovalNotice) -> Result<Opera
 
     stack::withdraw_with_dependents(system)?;
 
-    let others: Vec<ClusterPeer> = peers::all(root)
+    let others: Vec<ClusterPeer> = peers::all(root)?
         .into_iter()
         .filter(|peer| peer.name != notice.name)
         .collect();
@@ -204,9 +204,9 @@ fn disarm_nodes_that_lose_quorum(local_node: &LocalNode) -> Result<()> {
     // After an earlier run, this node may have no vote any more, and the others may refuse its key.
     let is_voting = members.is_quorate_in(&local_node.site.site.cluster_name);
     let stays = |name: &str| name != me && members.is_online(name);
-    let do_others_lose_quorum = is_voting && !conf::read_shared(root).is_sure_of_quorum(stays);
+    let do_others_lose_quorum = is_voting && !conf::read_shared(root)?.is_sure_of_quorum(stays);
 
-    let mut nodes = peers::all(root);
+    let mut nodes = peers::all(root)?;
     nodes.retain(|peer| peer.name == *me || (do_others_lose_quorum && stays(&peer.name)));
     disarm::disarm_nodes(
         local_node,

@@ -209,8 +209,8 @@ impl LocalNode<'_> {
 
     /// Names the unreachable nodes if they are at least half of the others, so that no majority
     /// remains without this node.
-    pub(super) fn nodes_needed_for_majority(&self) -> Option<String> {
-        let mut others = peers::all(self.root);
+    pub(super) fn nodes_needed_for_majority(&self) -> Result<Option<String>> {
+        let mut others = peers::all(self.root)?;
         others.retain(|peer| peer.name != self.identity.name);
         let unreachable: Vec<&str> = others
             .iter()
@@ -219,9 +219,9 @@ impl LocalNode<'_> {
             .collect();
 
         if unreachable.is_empty() || unreachable.len() * 2 < others.len() {
-            return None;
+            return Ok(None);
         }
-        Some(unreachable.join(", "))
+        Ok(Some(unreachable.join(", ")))
     }
 
     pub(super) fn master(&self) -> Result<ClusterPeer> {
@@ -256,7 +256,7 @@ impl LocalNode<'_> {
             .and_then(|view| view.leader()?.1.address)
             .or_else(published_master)
             .unwrap_or(self.site.network.founder);
-        let mut all = peers::all(self.root);
+        let mut all = peers::all(self.root)?;
         all.sort_by_key(|peer| peer.address == master);
         Ok(all)
     }

@@ -49,12 +49,12 @@ fn clear_maintenance_mark(local_node: &LocalNode, name: &str) -> Result<()> {
 }
 
 /// The nodes that were in maintenance when the peers were last refreshed.
-fn nodes_in_maintenance(local_node: &LocalNode) -> Vec<String> {
-    peers::all(local_node.root)
+fn nodes_in_maintenance(local_node: &LocalNode) -> Result<Vec<String>> {
+    Ok(peers::all(local_node.root)?
         .into_iter()
         .filter(|peer| peer.in_maintenance)
         .map(|peer| peer.name)
-        .collect()
+        .collect())
 }
 
 /// Starts maintenance on this node and migrates its guests away. Unless `is_forced`, no chunk may
@@ -106,7 +106,7 @@ pub(super) fn evacuate_this_node(
         return Ok(evacuation.plan);
     }
 
-    let marked_before = nodes_in_maintenance(local_node);
+    let marked_before = nodes_in_maintenance(local_node)?;
     let copied_line = format!("the chunks that only {name} had were copied to other nodes");
     if !is_forced {
         let has_copied = last_copies::ensure_copied(local_node)?;
@@ -120,7 +120,7 @@ pub(super) fn evacuate_this_node(
 
     // Another node may have begun its own maintenance meanwhile, and counted on this node's copies.
     let is_new = |other: &String| other != name && !marked_before.contains(other);
-    if !is_forced && nodes_in_maintenance(local_node).iter().any(is_new) {
+    if !is_forced && nodes_in_maintenance(local_node)?.iter().any(is_new) {
         let rechecked = user_storage::require_ceph_can_spare_this_node(local_node)
             .and_then(|()| last_copies::ensure_copied(local_node));
         if rechecked.is_err() && !marked_before.contains(name) {
@@ -143,7 +143,7 @@ pub(super) fn evacuate_this_node(
             done.steps.push(copied_line);
         }
     }
-    if let Some(unreachable) = local_node.nodes_needed_for_majority() {
+    if let Some(unreachable) = local_node.nodes_needed_for_majority()? {
         done.follow_ups.push(format!(
             "leave {name} on until {unreachable} is back: the others have no majority"
         ));

@@ -89,7 +89,7 @@ fn plan_move(
         guests: vec![present_guest(local_node, copy)?],
         ..Inventory::default()
     };
-    for peer in peers::all(local_node.root) {
+    for peer in peers::all(local_node.root)? {
         if local_node.is_reachable(&peer.name) {
             inventory.nodes.insert(peer.name, TargetNode::default());
         }

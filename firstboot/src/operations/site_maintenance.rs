@@ -28,7 +28,7 @@ pub fn begin(local_node: &LocalNode) -> Result<OperationReport> {
     let _lock = local_node.lock_operations()?;
     let view = local_node.wait_for_master()?;
     let (reachable, unreachable): (Vec<ClusterPeer>, Vec<ClusterPeer>) =
-        peers::all(local_node.root)
+        peers::all(local_node.root)?
             .into_iter()
             .partition(|peer| view.is_reachable(&peer.name));
 
@@ -84,7 +84,7 @@ pub fn begin(local_node: &LocalNode) -> Result<OperationReport> {
 /// Ends site maintenance on all nodes. Needs neither a Master nor quorum.
 pub fn end(local_node: &LocalNode) -> Result<OperationReport> {
     let _lock = local_node.lock_operations()?;
-    let peers = peers::all(local_node.root);
+    let peers = peers::all(local_node.root)?;
     let replies = parallel::parallel_map(&peers, MAX_PARALLEL_REQUESTS, |peer| {
         local_node.request(peer, request::SetSiteMaintenance(false))
     });

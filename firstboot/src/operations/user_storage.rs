@@ -70,7 +70,7 @@ pub(super) fn require_ceph_can_spare_this_node(local_node: &LocalNode) -> Result
         return Ok(());
     }
 
-    let peers = peers::all(local_node.root);
+    let peers = peers::all(local_node.root)?;
     let stopping: Vec<&str> = peers
         .iter()
         .filter(|peer| peer.name == *me || peer.in_maintenance)

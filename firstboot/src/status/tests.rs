@@ -445,3 +445,13 @@ fn an_update_that_has_stopped_or_whose_record_is_damaged_is_a_warning() {
         assert!(text.contains(detail), "{text}");
     }
 }
+
+#[test]
+fn an_unreadable_maintenance_marker_is_not_taken_for_absent() {
+    let directory = cias_platform::pmxcfs::cias::MAINTENANCE_DIR;
+    let text = status_of_three_with(&format!("{directory} = x\n"), |_| ()).to_text(false);
+    assert!(
+        !text.starts_with("OK") && text.contains(directory),
+        "{text}"
+    );
+}

@@ -30,7 +30,12 @@ pub(super) struct LoneExamination {
 
 impl Agent<'_> {
     pub(super) fn give_way_to_other_cluster(&mut self, now: Duration) -> Result<()> {
-        let seems_alone = !role::is_voting(self.root) && peers::all(self.root).len() <= 1;
+        // The refresh of the peers reports and repairs an unreadable list. The agent must live for that.
+        let Ok(peers) = peers::all(self.root) else {
+            self.election.set_alone(false);
+            return Ok(());
+        };
+        let seems_alone = !role::is_voting(self.root) && peers.len() <= 1;
         let is_serving = self.election.rank().phase == DiscoveryPhase::Serving;
         self.election.set_alone(seems_alone && is_serving);
         if !seems_alone && let Err(error) = kept_key::remove(self.root) {

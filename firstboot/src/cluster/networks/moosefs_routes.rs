@@ -88,7 +88,7 @@ fn wanted_routes(
     };
     accept_lan_senders(&system.root, own)?;
 
-    let mut others: Vec<_> = peers::all(&system.root)
+    let mut others: Vec<_> = peers::all(&system.root)?
         .iter()
         .map(|peer| peer.address)
         .collect();

@@ -84,7 +84,7 @@ fn is_alone(root: &Sysroot) -> Result<bool> {
     let name = journal::read_identity(root)?.name;
     let ledger = ledger_store::read(root)?;
     let has_only_own_entry = ledger.entries().all(|entry| entry.identity.name == name);
-    let nodes = conf::read_shared(root).node_names();
+    let nodes = conf::read_shared(root)?.node_names();
     let is_before_cluster = nodes.is_empty() && !root.try_exists(MEMBER_OF_FILE)?;
     Ok(has_only_own_entry && (is_before_cluster || nodes == [name]))
 }

@@ -25,7 +25,7 @@ fn learnt_addresses(root: &Sysroot) -> BTreeSet<Ipv4Addr> {
 /// Does not touch `/etc/pve`, which may hang.
 pub(super) fn addresses(root: &Sysroot) -> BTreeSet<Ipv4Addr> {
     let mut addresses = learnt_addresses(root);
-    addresses.extend(peers::all(root).iter().map(|peer| peer.address));
+    addresses.extend(peers::all_or_warn(root).iter().map(|peer| peer.address));
     addresses
 }
 
@@ -34,7 +34,7 @@ pub(super) fn addresses(root: &Sysroot) -> BTreeSet<Ipv4Addr> {
 pub(super) fn learn(root: &Sysroot) -> Result<()> {
     let mut addresses = learnt_addresses(root);
     if liveness::is_writable(root) {
-        let configured = conf::configured_nodes(root);
+        let configured = conf::configured_nodes(root)?;
         for entry in ledger_store::read(root)?.entries() {
             let is_joining =
                 entry.state == LedgerState::Offered && configured.contains(&entry.identity.name);

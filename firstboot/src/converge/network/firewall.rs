@@ -100,7 +100,7 @@ pub(super) fn apply(system: &System, site: &Site) -> Result<()> {
 }
 
 fn member_addresses(system: &System) -> Vec<Ipv4Addr> {
-    peers::all(&system.root)
+    peers::all_or_warn(&system.root)
         .iter()
         .map(|peer| peer.address)
         .collect()

@@ -70,7 +70,7 @@ fn check_cluster_conf(system: &System, node: &CheckContext) -> Result<Vec<Findin
     }
 
     let ledger = ledger_store::read(root)?;
-    let names = conf::configured_nodes(root);
+    let names = conf::configured_nodes(root)?;
     // Every node would find the same, so only the Master compares the ledger with the list.
     if !node.is_master || !root.exists(shared_conf) {
         return Ok(findings);

@@ -179,7 +179,7 @@ pub(crate) fn serve_request(root: &Sysroot) -> Result<()> {
 /// All nodes of the cluster. A node whose join was never complete knows only itself.
 fn known_nodes(root: &Sysroot) -> Result<Vec<ClusterPeer>> {
     let identity = journal::read_identity(root)?;
-    let all = peers::all(root);
+    let all = peers::all_or_warn(root);
     Ok(if all.is_empty() {
         vec![ClusterPeer {
             name: identity.name,

@@ -198,7 +198,7 @@ fn check_chunks(system: &System, node: &CheckContext) -> Result<Vec<Finding>> {
         ]);
     };
 
-    let mut disconnected = peers::all(root);
+    let mut disconnected = peers::all(root)?;
     disconnected.retain(|peer| {
         usage
             .iter()

@@ -61,7 +61,7 @@ impl GatewayWatch {
         let is_gone = |node: &String| {
             members.nodes.contains_key(node) && !members.is_online(node) && !view.is_reachable(node)
         };
-        let Some(node) = config::vm_owner(root, id).filter(is_gone) else {
+        let Some(node) = config::vm_owner(root, id)?.filter(is_gone) else {
             self.0 = None;
             return Ok(());
         };

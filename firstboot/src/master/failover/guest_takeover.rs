@@ -240,7 +240,7 @@ impl GuestTakeover {
         let site = &manager.node.site;
         let is_in_maintenance = root.try_exists(&peers::maintenance_marker(name))?;
         let restore_delay =
-            automatic_restore_delay(site, conf::configured_nodes(root).len(), is_in_maintenance);
+            automatic_restore_delay(site, conf::configured_nodes(root)?.len(), is_in_maintenance);
         let managed_by_ha = ha::managed_guests(root)?;
 
         let mut guests = Vec::new();

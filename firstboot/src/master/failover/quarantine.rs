@@ -49,7 +49,7 @@ pub(super) fn next_label(
     sources: &[MetadataSource],
     restored: &MetadataSummary,
     term: u64,
-) -> HistoryLabel {
+) -> Result<HistoryLabel> {
     let mut label = restored.label.followed_by(term, restored.version);
     label.forks = label
         .forks
@@ -62,7 +62,7 @@ pub(super) fn next_label(
         .as_ref()
         .is_some_and(|voter_set| voter_set.is_forced);
     if was_promoted_alone && !is_left_out(Precaution::Quarantine) {
-        let members = peers::all(root).into_iter().map(|peer| peer.address);
+        let members = peers::all(root)?.into_iter().map(|peer| peer.address);
         let mut absent: BTreeSet<_> = members
             .chain(view.peers.values().filter_map(|peer| peer.status.address))
             .collect();
@@ -81,7 +81,7 @@ pub(super) fn next_label(
     }
 
     label.forks.retain(|fork| !fork.absent.is_empty());
-    label
+    Ok(label)
 }
 
 /// Returns `fork` without the nodes that had the history of `label` when they were last heard.

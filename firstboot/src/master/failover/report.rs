@@ -143,7 +143,7 @@ pub(super) fn keep_members_current(manager: &FailoverManager) {
 /// for it.
 fn read_members(root: &Sysroot) -> Option<BTreeSet<MachineId>> {
     let ledger = ledger_store::read(root).ok()?;
-    let names = conf::configured_nodes(root);
+    let names = conf::configured_nodes(root).ok()?;
     let voters = ledger
         .entries()
         .filter(|entry| entry.state == LedgerState::Member && names.contains(&entry.identity.name))

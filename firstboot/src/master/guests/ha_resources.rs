@@ -107,13 +107,13 @@ fn describe_conflict(
 
 /// A sentence for each guest of the cluster that only a conflict keeps out of HA.
 pub(crate) fn describe_left_out(root: &Sysroot, site: &Site) -> Result<Vec<String>> {
-    let cluster = conf::read_shared(root);
+    let cluster = conf::read_shared(root)?;
     let gateway = gateway::recorded_vm(root, site)?;
     let resources = ha::resources(root)?;
     let jobs = StopModeJobs::read(root)?;
 
     let mut sentences = Vec::new();
-    for node in conf::configured_nodes(root) {
+    for node in cluster.node_names() {
         for kind in GuestKind::ALL {
             for id in config::guests_of_node(root, &node, kind)? {
                 let guest = GuestConfig::read(root, &kind.config_file(&node, id))?;
@@ -139,8 +139,8 @@ pub(crate) fn update(system: &System, site: &Site, own_name: &str) -> Result<()>
     let root = &system.root;
     let _lock = lock(root)?;
     let gateway = gateway::recorded_vm(root, site)?;
-    let votes = conf::read_shared(root).total_votes();
-    // No votes at all mean that the configuration could not be read.
+    let votes = conf::read_shared(root)?.total_votes();
+    // No votes at all mean that the configuration is missing.
     if votes == 0 || ha_fencing::disarmed_by(root).is_some() {
         return Ok(());
     }

@@ -155,7 +155,7 @@ fn a_node_that_returns_while_its_removal_restores_a_guest_keeps_it() {
     put(&root, "/etc/pve/nodes/a/qemu-server/101.conf.adopting", "");
 
     assert_eq!((retire_leftover(&root), root.exists(DISK)), (None, true));
-    assert_eq!(config::vm_owner(&root, 101).as_deref(), Some("a"));
+    assert_eq!(config::vm_owner(&root, 101).unwrap().as_deref(), Some("a"));
 }
 
 #[test]
@@ -417,4 +417,13 @@ fn a_migration_does_not_begin_while_a_directory_is_unreadable() {
             migration_target::check(&system, GuestKind::Vm, 101, "a", &target()).unwrap_err();
         assert!(error.to_string().contains(directory), "{error}");
     }
+}
+
+#[test]
+fn a_vm_has_no_owner_only_if_all_nodes_could_be_read() {
+    let tree = cluster();
+    let root = tree.root();
+    assert_eq!(config::vm_owner(&root, 999).unwrap(), None);
+    put(&root, "/etc/pve/nodes/z/qemu-server", "no directory");
+    config::vm_owner(&root, 999).unwrap_err();
 }

@@ -108,12 +108,13 @@ pub fn run(
     let root = local_node.root;
     let me = &local_node.identity.name;
     let _lock = local_node.lock_operations()?;
-    let mut journal = root
-        .try_read_json(REBUILD_JOURNAL)?
-        .unwrap_or_else(|| RebuildJournal {
-            members: peers::all(root),
+    let mut journal = match root.try_read_json(REBUILD_JOURNAL)? {
+        Some(journal) => journal,
+        None => RebuildJournal {
+            members: peers::all(root)?,
             ..RebuildJournal::default()
-        });
+        },
+    };
     if journal.members.iter().all(|peer| peer.name != *me) {
         return Err(refused(
             "this node has never been in a cluster with quorum under this version, and knows no members",

@@ -88,7 +88,10 @@ fn read_holdings(local_node: &LocalNode) -> Result<NodeHoldings> {
         files,
         running_guests: running,
         local_guests,
-        members: peers::all(root).into_iter().map(|peer| peer.name).collect(),
+        members: peers::all(root)?
+            .into_iter()
+            .map(|peer| peer.name)
+            .collect(),
         rebuilder,
         obstacle,
     })

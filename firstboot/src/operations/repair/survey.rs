@@ -45,6 +45,7 @@ impl StorageNodes {
     /// Waits until the chunkservers of `expected` are connected, and all have reported their chunks.
     pub(super) fn when_settled(local_node: &LocalNode, expected: &[ClusterPeer]) -> Result<Self> {
         let server = MetadataClient::at_vip(local_node.root, &local_node.site)?;
+        let members = peers::all(local_node.root)?;
         local_node.wait_for(
             "the chunkservers to report their chunks",
             SETTLE_TIMEOUT,
@@ -65,7 +66,7 @@ impl StorageNodes {
                     away: Vec::new(),
                     missing_count: server.chunk_matrix(true).ok()?.missing(),
                 };
-                for peer in peers::all(local_node.root) {
+                for peer in members.iter().cloned() {
                     match state(&peer) {
                         Some(true) => nodes.connected.push(peer),
                         None if local_node.is_reachable(&peer.name) => {}

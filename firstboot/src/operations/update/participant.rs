@@ -164,7 +164,7 @@ fn require_majorities_without_this_node(local_node: &LocalNode) -> Result<()> {
     let me = &local_node.identity.name;
     let members = local_node.proven_quorum().unwrap_or_default();
     let stays = |name: &str| name != me && members.is_online(name);
-    let conf = conf::read_shared(root);
+    let conf = conf::read_shared(root)?;
 
     let mut keeps_quorum = conf.is_sure_of_quorum(stays);
     if !keeps_quorum && conf.could_have_quorum(stays) {

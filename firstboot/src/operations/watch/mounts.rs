@@ -59,7 +59,7 @@ pub(super) fn check(pass: &WatchPass) -> Result<OperationReport> {
         if can_read(local_node, point) {
             continue;
         }
-        let Some(reader) = find_reader(local_node, point) else {
+        let Some(reader) = find_reader(local_node, point)? else {
             done.follow_ups.push(pass.log_decision(format!(
                 "{point} hangs, and no other node reads it: see to its server"
             )));
@@ -131,18 +131,18 @@ fn require_automatic_mount(root: &Sysroot, node: &str, point: &str) -> Result<()
 }
 
 /// Asks up to three other nodes, and returns the name of the first that can read the mount.
-fn find_reader(local_node: &LocalNode, point: &str) -> Option<String> {
-    let others = peers::all(local_node.root)
+fn find_reader(local_node: &LocalNode, point: &str) -> Result<Option<String>> {
+    let others = peers::all(local_node.root)?
         .into_iter()
         .filter(|peer| peer.name != local_node.identity.name);
     for peer in others.take(3) {
         match local_node.request(&peer, request::CanReadMount(point.to_owned())) {
-            Ok(true) => return Some(peer.name),
+            Ok(true) => return Ok(Some(peer.name)),
             Ok(false) => log::debug!("{} cannot read {point} either", peer.name),
             Err(error) => log::debug!("cannot ask whether {point} is readable: {error:#}"),
         }
     }
-    None
+    Ok(None)
 }
 
 fn remount_and_notify(local_node: &LocalNode, point: &str, decision: &str) -> Result<()> {

@@ -63,10 +63,10 @@ pub(super) fn check(pass: &WatchPass) -> Result<OperationReport> {
         }
     }
 
-    let all = local_node.refresh_peers().unwrap_or_else(|error| {
+    let all = local_node.refresh_peers().or_else(|error| {
         log::debug!("watch nodes: uses the last known list of nodes: {error:#}");
         peers::all(local_node.root)
-    });
+    })?;
     let unreachable: Vec<_> = all
         .iter()
         .filter(|peer| !local_node.is_reachable(&peer.name))
@@ -269,7 +269,11 @@ fn guests_with_local_disks(root: &Sysroot, node: &str) -> Result<BTreeSet<u32>> 
     let set_aside = names
         .iter()
         .filter_map(|file| file.strip_suffix(".conf.dead")?.parse::<u32>().ok());
-    guests.extend(set_aside.filter(|id| config::vm_owner(root, *id).is_none()));
+    for id in set_aside {
+        if config::vm_owner(root, id)?.is_none() {
+            guests.insert(id);
+        }
+    }
     Ok(guests)
 }
 

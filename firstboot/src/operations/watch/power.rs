@@ -165,9 +165,10 @@ fn shut_down(local_node: &LocalNode, is_master: bool) -> Result<()> {
     };
 
     let is_reachable = |peer: &ClusterPeer| local_node.is_reachable(&peer.name);
-    let (me, mut others): (Vec<ClusterPeer>, Vec<ClusterPeer>) = peers::all(local_node.root)
-        .into_iter()
-        .partition(|peer| peer.name == local_node.identity.name);
+    let (me, mut others): (Vec<ClusterPeer>, Vec<ClusterPeer>) =
+        peers::all_or_warn(local_node.root)
+            .into_iter()
+            .partition(|peer| peer.name == local_node.identity.name);
     others.retain(|peer| is_master && is_reachable(peer));
     // A node that cannot say whether it has mains power is shut down.
     let (spared, others): (Vec<ClusterPeer>, Vec<ClusterPeer>) =

@@ -100,7 +100,9 @@ impl PowerSigns {
     pub(crate) fn observe(self, local_node: &LocalNode) -> Self {
         let root = local_node.root;
         let network = &local_node.site.network;
-        let all = peers::all(local_node.root);
+        let all = peers::all(root).inspect_err(|error| log::warn!("{error:#}"));
+        let is_maintenance_unknown = all.is_err();
+        let all = all.unwrap_or_default();
         let role = journal::read(root)
             .ok()
             .flatten()
@@ -111,7 +113,7 @@ impl PowerSigns {
         let in_maintenance = all
             .iter()
             .any(|peer| peer.name == local_node.identity.name && peer.in_maintenance);
-        if in_maintenance || site_maintenance::may_be_active(root) {
+        if in_maintenance || is_maintenance_unknown || site_maintenance::may_be_active(root) {
             return Self {
                 ups: read_ups(local_node),
                 is_master,

@@ -44,7 +44,7 @@ fn adapt(pass: &WatchPass) -> Result<OperationReport> {
     if site_file::is_behind(root, &local_node.identity.name)? {
         return Ok(pass.idle("this node lacks the cluster's site file"));
     }
-    let Some(nodes) = all_nodes_in_service(local_node) else {
+    let Some(nodes) = all_nodes_in_service(local_node)? else {
         return Ok(pass.idle("the QDevice changes only while all nodes are online and in service"));
     };
 
@@ -99,12 +99,14 @@ fn leave_alone(pass: &WatchPass, reason: &str) -> Result<OperationReport> {
 }
 
 /// `None` without quorum, and while a node is offline, in maintenance or still joining.
-fn all_nodes_in_service(local_node: &LocalNode) -> Option<Vec<ClusterPeer>> {
-    let members = local_node.proven_quorum()?;
-    let nodes = peers::all(local_node.root);
-    let is_complete = nodes.len() == conf::configured_nodes(local_node.root).len();
+fn all_nodes_in_service(local_node: &LocalNode) -> Result<Option<Vec<ClusterPeer>>> {
+    let Some(members) = local_node.proven_quorum() else {
+        return Ok(None);
+    };
+    let nodes = peers::all(local_node.root)?;
+    let is_complete = nodes.len() == conf::configured_nodes(local_node.root)?.len();
     let is_in_service = |node: &ClusterPeer| members.is_online(&node.name) && !node.in_maintenance;
-    (is_complete && nodes.iter().all(is_in_service)).then_some(nodes)
+    Ok((is_complete && nodes.iter().all(is_in_service)).then_some(nodes))
 }
 
 /// False for a new node, and after an interrupted setup. A daemon that is merely stopped or cut
@@ -149,7 +151,7 @@ fn require_prerequisites(
 
 fn remove(system: &System) -> Result<()> {
     let complaint = pvecm::attempt(system.runner, &qdevice::remove())?;
-    let conf = conf::read_shared(&system.root);
+    let conf = conf::read_shared(&system.root)?;
     if conf.nodes.is_empty() || conf.qdevice_host.is_some() {
         bail!("`pvecm qdevice remove` has failed: {complaint}");
     }

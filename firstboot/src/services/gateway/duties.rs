@@ -14,7 +14,7 @@ use crate::state::role::MasterRole;
 /// Updates the nodes and NAS servers that `router.toml` lists, if this node is the Master.
 pub(crate) fn sync_router_members(root: &Sysroot, site: &Site) -> Result<()> {
     let role = journal::read(root)?.and_then(|state| state.role);
-    let peers = peers::all(root).into_iter();
+    let peers = peers::all(root)?.into_iter();
     let nodes: Vec<SiteHost> = peers
         .map(|peer| SiteHost {
             name: peer.name,

@@ -75,7 +75,7 @@ pub(crate) fn publish(root: &Sysroot, me: &str) -> Result<()> {
 /// The nodes that may have an open mount, or `None` if `/etc/pve` cannot tell.
 pub(crate) fn marked_nodes(root: &Sysroot) -> Option<Vec<String>> {
     let mut marked = root.try_list_dir(OPEN_MOUNTS_DIR).ok()?;
-    let configured = conf::configured_nodes(root);
+    let configured = conf::configured_nodes(root).ok()?;
     marked.retain(|node| configured.contains(node));
     (!configured.is_empty() && liveness::is_writable(root)).then_some(marked)
 }

@@ -73,7 +73,7 @@ fn file_version(root: &Sysroot, file: &str) -> FileVersion {
 
 fn page_settings(root: &Sysroot, site: &Site) -> PageSettings {
     let networks = site.status_page_networks();
-    let members = peers::all(root).into_iter().map(|peer| Member {
+    let members = peers::all_or_warn(root).into_iter().map(|peer| Member {
         name: peer.name,
         address: peer.address,
         in_maintenance: peer.in_maintenance,

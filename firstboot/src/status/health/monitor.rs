@@ -166,7 +166,7 @@ impl HealthMonitor {
             return Ok(());
         }
         let is_in_maintenance = scope == Scope::Node
-            && peers::all(&self.root)
+            && peers::all_or_warn(&self.root)
                 .iter()
                 .any(|peer| peer.in_maintenance && peer.name == node.identity.name);
         if is_in_maintenance || site_maintenance::is_active(&self.root) {

@@ -360,3 +360,24 @@ fn a_node_does_not_leave_with_disks_that_were_set_aside() {
         &["a keeps a copy of guest 102 in /srv/kept"],
     );
 }
+
+#[test]
+fn a_damaged_list_of_members_is_an_error_until_it_is_refreshed() {
+    use cias_firstboot::cluster::peers;
+
+    let node = master(&[super::PeerState::Alive], "");
+    let root = cias_host::system::Sysroot::new(node.path(""));
+    node.put("var/lib/cias/peers.json", "[{");
+    assert_prints(
+        &node,
+        "maintenance off --site",
+        1,
+        &["peers.json is damaged"],
+    );
+
+    assert!(peers::refresh(&root, "a").unwrap());
+    assert_eq!(peers::all(&root).unwrap().len(), 2);
+
+    node.put("etc/pve/priv/cias/maintenance", "no directory");
+    peers::refresh(&root, "a").unwrap_err();
+}

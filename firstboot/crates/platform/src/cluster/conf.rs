@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use anyhow::Result;
+use cias_host::files;
 use cias_host::system::Sysroot;
 
 /// What to do about a `QDevice` after a node has joined or left.
@@ -67,9 +69,11 @@ impl ClusterConf {
     }
 }
 
-/// The configuration on pmxcfs.
-pub fn read_shared(root: &Sysroot) -> ClusterConf {
-    read(root, super::of(root).shared_conf())
+/// The configuration on pmxcfs; empty if it is missing, but not if it is unreadable.
+pub fn read_shared(root: &Sysroot) -> Result<ClusterConf> {
+    let stack = super::of(root);
+    let text = files::read_editable(&root.path(stack.shared_conf()))?;
+    Ok(stack.parse_conf(text.unwrap_or_default().trim()))
 }
 
 /// This node's copy outside pmxcfs.
@@ -91,13 +95,8 @@ pub fn configured_name(root: &Sysroot) -> Option<String> {
 }
 
 /// The names of all nodes of the cluster, online or not; none without a cluster.
-pub fn configured_nodes(root: &Sysroot) -> Vec<String> {
-    read_shared(root).node_names()
-}
-
-/// The guests that rgmanager starts.
-pub fn rgmanager_guests(root: &Sysroot) -> BTreeSet<u32> {
-    read_shared(root).rgmanager_guests
+pub fn configured_nodes(root: &Sysroot) -> Result<Vec<String>> {
+    Ok(read_shared(root)?.node_names())
 }
 
 #[cfg(test)]
@@ -137,5 +136,12 @@ mod tests {
             );
             assert_eq!(found, wanted, "{nodes} {qdevice_votes} {side}");
         }
+    }
+
+    #[test]
+    fn an_unreadable_configuration_is_not_an_empty_one() {
+        let read = |files| read_shared(&cias_host::testing::Tree::from_text(files).root());
+        assert_eq!(read("/etc/pve/").unwrap(), ClusterConf::default());
+        read("/etc/pve/cluster.conf/").unwrap_err();
     }
 }

@@ -28,9 +28,9 @@ pub fn accept_present(system: &System) -> Result<()> {
 /// corosync expects all configured votes. `before` are the members that had quorum for the change.
 pub fn keep_lowered_quorum(system: &System, cluster_name: &str, before: &Members) -> Result<()> {
     let root = &system.root;
-    let needs_lowered_quorum =
-        !conf::read_shared(root).could_have_quorum(|name| before.is_online(name));
-    if !before.is_quorate_in(cluster_name) || !needs_lowered_quorum {
+    if !before.is_quorate_in(cluster_name)
+        || conf::read_shared(root)?.could_have_quorum(|name| before.is_online(name))
+    {
         return Ok(());
     }
 

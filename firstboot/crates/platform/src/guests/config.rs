@@ -36,10 +36,9 @@ pub fn set_aside_file(kind: GuestKind, node: &str, id: u32) -> String {
 }
 
 /// The node that a VM belongs to.
-pub fn vm_owner(root: &Sysroot, id: u32) -> Option<String> {
-    pmxcfs::node_names(root)
-        .into_iter()
-        .find(|node| root.exists(&vm_config_file(node, id)))
+pub fn vm_owner(root: &Sysroot, id: u32) -> Result<Option<String>> {
+    let vm = find_guest(root, id)?.filter(|(_, kind)| *kind == GuestKind::Vm);
+    Ok(vm.map(|(node, _)| node))
 }
 
 /// The node that a guest of either kind belongs to, and its kind. `None` only if all of `/etc/pve`

@@ -88,9 +88,7 @@ pub fn ha_manager_guests(root: &Sysroot) -> Result<BTreeSet<u32>> {
 
 /// The guests that rgmanager starts. Fails if the cluster's configuration is unreadable.
 pub fn rgmanager_guests(root: &Sysroot) -> Result<BTreeSet<u32>> {
-    let stack = cluster::of(root);
-    let text = cias_host::files::read_editable(&root.path(stack.shared_conf()))?;
-    Ok(stack.parse_conf(&text.unwrap_or_default()).rgmanager_guests)
+    Ok(cluster::conf::read_shared(root)?.rgmanager_guests)
 }
 
 /// The guests of either manager, which CIAS neither starts nor takes over.

@@ -337,7 +337,7 @@ if !is_own_key && let Some(line) = key.conflicting_line(text, name) {
             return Ok(());
         }
 
-        let nodes = conf::configured_nodes(root);
+        let nodes = conf::configured_nodes(root)?;
         if entry.state != LedgerState::Member && nodes.iter().any(|node| node == name) {
             self.require_unique_name(entry)?;
             self.regain_quorum(name, &nodes)?;
@@ -388,7 +388,11 @@ if !is_own_key && let Some(line) = key.conflicting_line(text, name) {
 
 /// The warning about a cluster that the node `name` is or will be in, if one is due.
 fn join_warning(root: &Sysroot, members: &Members, name: &str) -> Option<String> {
-    if qdevice::is_set_up_by_hand(root) {
+    let has_own_qdevice = match qdevice::is_set_up_by_hand(root) {
+        Ok(answer) => answer,
+        Err(error) => return Some(format!("cannot check for a QDevice: {error:#}")),
+    };
+    if has_own_qdevice {
         return Some(format!(
             "{name} does not use the cluster's QDevice: {}",
             conf::QDEVICE_REMEDY

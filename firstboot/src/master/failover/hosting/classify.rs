@@ -76,7 +76,7 @@ fn classify_guests(manager: &FailoverManager, own_name: &str) -> Result<FencingP
     let is_in_maintenance = root.try_exists(&peers::maintenance_marker(own_name))?;
     let restore_delay = fencing_policy::automatic_restore_delay(
         site,
-        conf::configured_nodes(root).len(),
+        conf::configured_nodes(root)?.len(),
         is_in_maintenance,
     );
     // No Master automatically restores the guests of a node without a watchdog.

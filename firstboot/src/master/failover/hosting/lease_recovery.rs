@@ -153,11 +153,13 @@ fn has_duplicate(manager: &FailoverManager, view: &ElectorView) -> bool {
     let root = &manager.node.root;
     let own_name = &view.status.name;
     let belongs_elsewhere = |id: &u32| match config::vm_owner(root, *id) {
-        Some(owner) if owner != *own_name => {
+        Ok(Some(owner)) if owner != *own_name => {
             GuestConfig::read(root, &config::vm_config_file(&owner, *id))
                 .is_ok_and(|guest| guest.lock != "migrate")
         }
-        _ => false,
+        Ok(_) => false,
+        // The guest runs twice, and the Master can tell whose it is.
+        Err(_) => true,
     };
 
     let others = view.heartbeats().filter(|(host, _)| host.name != *own_name);

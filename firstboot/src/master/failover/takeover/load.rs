@@ -83,7 +83,7 @@ impl MasterTakeover<'_> {
         }
 
         let summary = self.restore_first_good(&freshest)?;
-        let label = next_label(&summary);
+        let label = next_label(&summary)?;
         self.ensure_still_elected()?;
         follow::prepare_for_history(manager, system, &label)?;
         manager
@@ -98,7 +98,7 @@ impl MasterTakeover<'_> {
         &mut self,
         source: &MetadataSource,
         freshest: &[&MetadataSource],
-        next_label: impl Fn(&MetadataSummary) -> HistoryLabel,
+        next_label: impl Fn(&MetadataSummary) -> Result<HistoryLabel>,
     ) -> Result<MetadataSummary> {
         let manager = self.manager;
         let system = self.system;
@@ -110,7 +110,7 @@ impl MasterTakeover<'_> {
             unlocked = append_unlocks(&system.root.path(history::INCOMING_DIR), &unlocks)?;
         }
 
-        let label = next_label(&summary);
+        let label = next_label(&summary)?;
         self.ensure_still_elected()?;
         follow::prepare_for_history(manager, system, &label)?;
         manager.replace_metadata_files(system, |root| {

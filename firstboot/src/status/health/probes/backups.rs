@@ -141,7 +141,7 @@ fn accounts_to_hand_over(
 /// The newest account that another node has for a guest, or an empty one.
 fn inherited_account(root: &Sysroot, id: u32) -> Result<GuestAccount> {
     let mut accounts = Vec::new();
-    for peer in crate::cluster::peers::all(root) {
+    for peer in crate::cluster::peers::all(root)? {
         accounts.extend(read_accounts(root, &peer.name)?.remove(&id));
     }
     Ok(accounts

@@ -21,7 +21,7 @@ struct NodeMemory {
 
 pub(super) fn check(system: &System, node: &ProbedNode) -> Result<Outcome> {
     let root = &system.root;
-    let Some(members) = members_in_service(root) else {
+    let Some(members) = members_in_service(root)? else {
         return Ok(Some(in_maintenance("memory")));
     };
     if !expects_failover(&members, node) {

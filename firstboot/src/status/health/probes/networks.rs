@@ -17,7 +17,7 @@ pub(super) fn check(system: &System, node: &ProbedNode) -> Result<Outcome> {
     }
     let me = &node.identity.name;
     let members = Members::read(&system.root)?.unwrap_or_default();
-    let mut others = peers::all(&system.root);
+    let mut others = peers::all(&system.root)?;
     others.retain(|peer| peer.name != *me && members.is_online(&peer.name) && !peer.in_maintenance);
 
     let mut problems = Vec::new();

@@ -23,8 +23,12 @@ const JOIN_TIME: Duration = Duration::from_mins(10);
 const COPY_STALL_TIME: Duration = Duration::from_mins(12);
 
 /// The members, unless one is in maintenance, for which the administrator has given up the reserve.
-pub(super) fn members_in_service(root: &Sysroot) -> Option<Vec<ClusterPeer>> {
-    Some(peers::all(root)).filter(|peers| peers.iter().all(|peer| !peer.in_maintenance))
+pub(super) fn members_in_service(root: &Sysroot) -> Result<Option<Vec<ClusterPeer>>> {
+    let peers = peers::all(root)?;
+    Ok(peers
+        .iter()
+        .all(|peer| !peer.in_maintenance)
+        .then_some(peers))
 }
 
 pub(super) fn in_maintenance(probe: &str) -> Vec<Problem> {
@@ -68,7 +72,7 @@ pub(super) struct Votes(Growth);
 impl Check for Votes {
     fn run(&mut self, system: &System, node: &ProbedNode) -> Result<Outcome> {
         let root = &system.root;
-        let Some(members) = members_in_service(root) else {
+        let Some(members) = members_in_service(root)? else {
             return Ok(Some(in_maintenance("votes")));
         };
         self.0.observe(members.len());
@@ -107,7 +111,7 @@ pub(super) struct Copies {
 impl Check for Copies {
     fn run(&mut self, system: &System, node: &ProbedNode) -> Result<Outcome> {
         let root = &system.root;
-        let Some(members) = members_in_service(root) else {
+        let Some(members) = members_in_service(root)? else {
             return Ok(Some(in_maintenance(COPIES_PROBLEM)));
         };
         self.growth.observe(members.len());

@@ -8,7 +8,7 @@ use cias_host::system::{Sysroot, System};
 use cias_status_page::promises::Problem;
 
 use super::{Check, Outcome, ProbedNode, SharedStorage, WRITE_PROBE, failed, pending};
-use crate::cluster::peers;
+use crate::cluster::peers::{self, ClusterPeer};
 use crate::master::elector::view::ElectorView;
 use crate::services::moosefs::chunks::{ChunkserverUsage, MetadataClient};
 use crate::services::moosefs::daemon::services_were_stopped;
@@ -52,7 +52,7 @@ impl Check for SyncedWrite {
             "no chunkserver has a working disk"
         );
 
-        let obstacle = obstacle_to_write(root, &chunkservers);
+        let obstacle = obstacle_to_write(root, &chunkservers, &peers::all(root)?);
 
         let writer = Command::new("cias-firstboot")
             .arg("write-probe")
@@ -63,7 +63,11 @@ impl Check for SyncedWrite {
     }
 }
 
-fn obstacle_to_write(root: &Sysroot, chunkservers: &[ChunkserverUsage]) -> Option<&'static str> {
+fn obstacle_to_write(
+    root: &Sysroot,
+    chunkservers: &[ChunkserverUsage],
+    members: &[ClusterPeer],
+) -> Option<&'static str> {
     if root.exists(RECOVERING_MARKER) {
         return Some("the site is being recovered");
     }
@@ -72,11 +76,7 @@ fn obstacle_to_write(root: &Sysroot, chunkservers: &[ChunkserverUsage]) -> Optio
     }
 
     // If that node is promoted alone, a write here would make a rival history of an idle site's.
-    let hears_all = |view: ElectorView| {
-        peers::all(root)
-            .iter()
-            .all(|peer| view.is_reachable(&peer.name))
-    };
+    let hears_all = |view: ElectorView| members.iter().all(|peer| view.is_reachable(&peer.name));
     let is_complete = !is_voting(root) || ElectorView::read_fresh(root).is_some_and(hears_all);
     (!is_complete).then_some("a node is unreachable")
 }

@@ -177,8 +177,7 @@ impl ClusterStack for Corosync {
     /// replaced as long as no other node has it.
     fn repair_creation(&self, root: &Sysroot) -> Result<()> {
         let size = std::fs::metadata(root.path(KEY_FILE)).map_or(0, |key| key.len());
-        let is_alone = super::conf::read_shared(root).nodes.len() == 1;
-        if size >= KEY_BYTES as u64 || !is_alone {
+        if size >= KEY_BYTES as u64 || super::conf::read_shared(root)?.nodes.len() != 1 {
             return Ok(());
         }
 
