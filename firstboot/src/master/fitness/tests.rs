@@ -15,6 +15,7 @@ fn view(second: u64, phase: ElectorPhase, others: &[Option<NodeDefect>]) -> Elec
     view.serving_term = (phase == ElectorPhase::Master).then_some(2);
     for (number, defect) in (1..).zip(others) {
         let status = PeerStatus {
+            address: Some([10, 254, 1, number].into()),
             priority: 50,
             defect: *defect,
             ..PeerStatus::default()
@@ -160,7 +161,6 @@ fn a_master_that_shuts_down_switches_to_the_best_node_that_stays() {
         let mut view = view(100, ElectorPhase::Master, &[None, None]);
         let peer = &mut view.peers.get_mut(&best).unwrap().status;
         peer.priority = 60;
-        peer.address = Some([10, 254, 1, 1].into());
         change(&mut view.status, peer);
         successor_at_shutdown(&view).map(|(id, _)| id)
     };

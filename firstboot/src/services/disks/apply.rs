@@ -224,7 +224,7 @@ mod tests {
 
     #[test]
     fn a_new_disk_adds_its_line_to_fstab_and_no_byte_of_the_others_changes() {
-        let tree = Tree::from_text("/etc/\n");
+        let tree = Tree::from_text("/etc/\n/var/lib/cias/\n");
         let path = tree.root().path("/etc/fstab");
         let theirs = b"# M\xfcller\r\nLABEL=K\xc3\xb6ln /srv ext4 defaults 0 0\n";
         std::fs::write(&path, theirs).unwrap();
