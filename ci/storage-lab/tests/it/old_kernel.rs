@@ -149,8 +149,39 @@ fn every_sync_is_repeated_on_the_old_ext4_driver() -> Result<()> {
     let Some(plan) = crate::plan(1) else {
         return Ok(());
     };
-    let threads = trace_syncs(plan, &["setarch", "--uname-2.6"])?;
+    let mut threads = trace_syncs(plan, &["setarch", "--uname-2.6"])?;
+    for thread in &mut threads {
+        // A directory is committed by changing and syncing a file in it instead.
+        while let Some(index) = thread.iter().position(|call| call.file.contains("/.sync")) {
+            thread.drain(index - 1..=index + 1);
+        }
+    }
     assert_after_each_sync(threads, &["fdatasync"]);
+    Ok(())
+}
+
+#[test]
+fn a_directory_is_committed_through_a_file_on_the_old_ext4_driver() -> Result<()> {
+    let Some(plan) = crate::plan(1) else {
+        return Ok(());
+    };
+    for thread in trace_syncs(plan, &["setarch", "--uname-2.6"])? {
+        let mut rest = thread.iter();
+        while let Some(sync) = rest.next() {
+            let Some(directory) = SYNCED_PATHS.iter().find(|path| sync.file.ends_with(**path))
+            else {
+                continue;
+            };
+            let file = directory.replace('>', "/.sync");
+            for name in ["fchown", "fsync"] {
+                let next = rest.next();
+                assert!(
+                    next.is_some_and(|call| call.name == name && call.file.contains(&file)),
+                    "{next:?} instead of {name} after {sync:?}"
+                );
+            }
+        }
+    }
     Ok(())
 }
 

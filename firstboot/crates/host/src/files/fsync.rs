@@ -5,7 +5,7 @@
 //! forgets a new length that needs no new block.
 //!
 //! Its ext4 driver does not flush the disk's cache if a commit ends during the sync, although that
-//! commit may have flushed before the data arrived.
+//! commit may have flushed before the data arrived. And it ignores the sync of a directory.
 
 use std::fs::File;
 use std::io;
@@ -13,8 +13,12 @@ use std::io;
 use nix::errno::Errno;
 use nix::sys::statfs::{EXT3_SUPER_MAGIC, fstatfs};
 use nix::sys::utsname::uname;
+use rustix::fs::{AtFlags, Mode, OFlags, openat, unlinkat};
 
 use crate::syscalls;
+
+/// It is named like the temporary file of a write, which readers of a directory expect.
+const COMMIT_FILE: &str = ".sync.cias-new";
 
 /// Returns once the content, the length and the other attributes of `file` are on disk.
 pub fn sync_file(file: &File) -> io::Result<()> {
@@ -22,8 +26,30 @@ pub fn sync_file(file: &File) -> io::Result<()> {
     if is_on_ext3_driver(file) {
         wait_for_earlier_commits(file)
     } else {
-        repeat_on_old_kernel(|| file.sync_data())
+        repeat_on_old_kernel(|| {
+            if is_on_ext(file) && file.metadata()?.is_dir() {
+                commit_directory(file)
+            } else {
+                file.sync_data()
+            }
+        })
     }
+}
+
+/// Commits the journal, and so the changes of `directory`, by syncing a file that has changed later.
+fn commit_directory(directory: &File) -> io::Result<()> {
+    let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    let Ok(file) = openat(directory, COMMIT_FILE, flags, Mode::RUSR | Mode::WUSR) else {
+        // The disk may be full. Only OpenVZ's kernel has the fault, and it has this call.
+        return match nix::unistd::syncfs(directory) {
+            Ok(()) | Err(Errno::ENOSYS) => Ok(()),
+            Err(error) => Err(error.into()),
+        };
+    };
+
+    // Another process may share the file, and may have removed it.
+    let _ = unlinkat(directory, COMMIT_FILE, AtFlags::empty());
+    wait_for_earlier_commits(&file.into())
 }
 
 /// Returns once the bytes that were overwritten in `file` are on disk.
@@ -40,10 +66,13 @@ fn repeat_on_old_kernel(sync: impl FnOnce() -> io::Result<()>) -> io::Result<()>
     Ok(())
 }
 
+fn is_on_ext(file: &File) -> bool {
+    fstatfs(file).is_ok_and(|found| found.filesystem_type() == EXT3_SUPER_MAGIC)
+}
+
 /// Both drivers report the same magic number, but only that of ext4 knows this request.
 fn is_on_ext3_driver(file: &File) -> bool {
-    fstatfs(file).is_ok_and(|found| found.filesystem_type() == EXT3_SUPER_MAGIC)
-        && syscalls::allocate_delayed_blocks(file) == Err(Errno::ENOTTY)
+    is_on_ext(file) && syscalls::allocate_delayed_blocks(file) == Err(Errno::ENOTTY)
 }
 
 /// After one fsync, the file's transaction is no longer open. So a change of its ctime goes into a
@@ -80,6 +109,20 @@ mod tests {
             let report = String::from_utf8_lossy(&again.stdout);
             assert!(report.contains("ok. 1 passed"), "{again:?}");
         }
+    }
+
+    #[test]
+    fn the_commit_of_a_directory_leaves_no_file_and_succeeds_without_one() {
+        let directory = tempfile::tempdir().unwrap();
+        let opened = File::open(directory.path()).unwrap();
+        let leftover = directory.path().join(COMMIT_FILE);
+
+        crate::files::write(&leftover, "", 0o600).unwrap();
+        commit_directory(&opened).unwrap();
+        assert_eq!(directory.path().read_dir().unwrap().count(), 0);
+
+        crate::files::create_dir(&leftover, 0o700).unwrap();
+        commit_directory(&opened).unwrap();
     }
 
     #[test]
