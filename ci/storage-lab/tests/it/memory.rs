@@ -6,7 +6,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result};
 use storage_lab::Daemon::Master;
-use storage_lab::{Daemon, Node, output_of};
+use storage_lab::{Daemon, Node, output_of, wait_until};
 
 use crate::connection::{CLIENT_PORT, Connection, KEEP_ALIVE};
 use crate::images::freshness::{open_direct, read_byte};
@@ -131,5 +131,43 @@ fn a_chunkserver_keeps_no_block_for_each_chunk_that_is_read() -> Result<()> {
     let pages = counter(node, Daemon::Chunkserver, RESIDENT_PAGES)?.saturating_sub(before);
     let mib = pages * PAGE / MIB;
     assert!(mib < 45, "the chunkserver has grown by {mib} MiB");
+    Ok(())
+}
+
+#[test]
+fn a_chunkserver_does_not_keep_the_checksums_of_all_idle_chunks() -> Result<()> {
+    const KEPT: u64 = 2048;
+    const EXCESS: u64 = 200;
+
+    let Some(plan) = crate::plan(1) else {
+        return Ok(());
+    };
+    let cluster = plan.daemons(0, &[Master, Daemon::Mount]).start()?;
+    let node = cluster.node(0);
+    let tracer = ["strace", "-Df", "--seccomp-bpf", "--trace=pread64"];
+    node.start_under(Daemon::Chunkserver, &tracer)?;
+    cluster.wait_for_chunkservers(1)?;
+    let file = fs::File::create(node.mount().join("disk"))?;
+    for chunk in 0..KEPT + EXCESS {
+        file.write_all_at(b"x", chunk << 26)?;
+    }
+    file.sync_all()?;
+
+    let pid = node.pid(Daemon::Chunkserver).context("it has ended")?;
+    // The background test always has a few open.
+    wait_until("the chunks to be closed", || {
+        let open = output_of(Command::new("ls").args(["-l", &format!("/proc/{pid}/fd")]));
+        open.is_ok_and(|files| files.matches("chunk_").count() < 50)
+    })?;
+
+    // A chunk's header is read along with its checksums.
+    let headers_read = || node.log(Daemon::Chunkserver).matches("\"MFSC 1.").count() as u64;
+    let before = headers_read();
+    let file = open_direct(node)?;
+    for chunk in 0..KEPT + EXCESS {
+        assert_eq!(read_byte(&file, chunk << 26)?, Some(b'x'));
+    }
+    let read_again = headers_read() - before;
+    assert!(read_again >= EXCESS / 2, "{read_again}");
     Ok(())
 }

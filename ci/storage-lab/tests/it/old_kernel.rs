@@ -259,3 +259,25 @@ fn a_2_6_kernel_is_refused_a_discard() -> Result<()> {
     assert_eq!(fs::read(&image)?, [1; 4096]);
     Ok(())
 }
+
+#[test]
+fn a_chunkserver_on_a_2_6_kernel_uses_its_saved_list_of_chunks() -> Result<()> {
+    let Some(plan) = crate::plan(1) else {
+        return Ok(());
+    };
+    let cluster = plan.daemons(0, &[Master, Chunkserver]).start()?;
+    let node = cluster.node(0);
+    node.stop(Chunkserver)?;
+
+    // Times are compared in whole seconds, so the stop is moved into the past.
+    let script = r#"touch -d 2020-01-01 "$0" "$0"/?? "$0"/.chunkdb"#;
+    node.run("sh", &[&"-c", &script, &node.data()])?;
+    let scans = || node.log(Chunkserver).matches(": complete").count();
+    let earlier_scans = scans();
+    node.start_under(Chunkserver, &["setarch", "--uname-2.6"])?;
+    wait_until("the scan", || scans() > earlier_scans)?;
+
+    let log = node.log(Chunkserver);
+    assert!(log.contains("full scan not needed"), "{log}");
+    Ok(())
+}

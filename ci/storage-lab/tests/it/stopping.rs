@@ -1,9 +1,12 @@
-//! The metadata server stops and starts, whatever else happens at that moment.
+//! The daemons stop and start, whatever else happens at that moment.
 
+use std::fs::File;
+use std::os::unix::fs::FileExt;
 use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::Result;
-use storage_lab::Daemon::Master;
+use storage_lab::Daemon::{Chunkserver, Master, Mount};
+use storage_lab::wait_until;
 
 #[test]
 fn the_server_stops_although_its_hourly_save_falls_due() -> Result<()> {
@@ -56,5 +59,44 @@ fn asking_whether_the_server_runs_takes_no_lock() -> Result<()> {
     assert!(answer.contains("mfsmaster is not running"), "{answer}");
     assert!(answer.contains("F_GETLK"), "{answer}");
     assert!(!answer.contains("F_SETLK"), "{answer}");
+    Ok(())
+}
+
+#[test]
+fn a_mount_exits_cleanly_while_another_writes_to_its_file() -> Result<()> {
+    let Some(plan) = crate::plan(2) else {
+        return Ok(());
+    };
+    let cluster = plan.daemons(1, &[Chunkserver]).start()?;
+    let reader = cluster.node(1);
+    // The delay lets notices arrive between the steps in which the mount frees its memory.
+    let tracer = [
+        "strace",
+        "-D",
+        "--trace=munmap",
+        "--inject=munmap:delay_exit=50000",
+    ];
+    reader.start_under(Mount, &tracer)?;
+
+    let written = File::create(cluster.node(0).mount().join("disk"))?;
+    let append = || {
+        written.write_all_at(b"x", written.metadata()?.len())?;
+        written.sync_all()
+    };
+    append()?;
+    let read = File::open(reader.mount().join("disk"))?;
+    read.read_exact_at(&mut [0], 0)?;
+
+    std::thread::scope(|scope| {
+        let stopping = scope.spawn(|| reader.stop(Mount));
+        while !stopping.is_finished() {
+            append()?;
+        }
+        stopping.join().unwrap()
+    })?;
+
+    wait_until("the tracer's end", || reader.log(Mount).contains("+++ "))?;
+    let log = reader.log(Mount);
+    assert!(log.contains("+++ exited with"), "{log}");
     Ok(())
 }
