@@ -261,12 +261,19 @@ fn lose_session_of_join(rack: &mut Rack) -> Result<()> {
 }
 
 fn metadata_server_dies(lab: &Lab) -> Result<()> {
+    const KILL_BEFORE_FIRST_SAVE: &str = "grep -q ' /mnt/mfs ' /proc/mounts \
+        && [ -s /var/lib/mfs/chunkserverid.mfs ] \
+        && [ -e /var/lib/cias/moosefs-begun ] && pkill -KILL -ox mfsmaster";
     const IS_MOUNT_AWAITED: &str = "grep -q 'request_wait_answer\\|fuse' /proc/$run/task/*/wchan \
                                     || pgrep -P $run ^mfsget";
 
     let net = LabNetwork::new()?;
     let mut rack = Rack::new(lab, &net, "metadata-server-dies")?;
+    rack.add_server()?.power_on()?;
+    rack.wait_on(0, &promptly(KILL_BEFORE_FIRST_SAVE))?;
+    rack.wait_on(0, "[ ! -e /var/lib/cias/moosefs-begun ]")?;
     rack.grow_to(1)?;
+    rack.note("the file system was created again");
 
     for signal in ["TERM", "KILL"] {
         rack.wait_on(0, "cias run")?;

@@ -20,10 +20,12 @@ use cias_platform::pmxcfs;
 use cias_platform::pmxcfs::cias::MOOSEFS_CREATED;
 use cias_site::NodeIdentity;
 
+use super::daemon::MfsDaemon;
 use super::data_disks::{DataDisk, mounted_data_disks, other_mount_points};
 use super::decide::MetadataEvidence;
 use super::{MFS_DATA_DIR, metadata};
 use crate::services::disks;
+use crate::services::recovery::chunks::ID_FILE;
 
 /// This node's marker of a creation that it has not completed.
 pub(crate) const CREATION_MARKER: &str = "/var/lib/cias/moosefs-begun";
@@ -135,6 +137,42 @@ fn disks_with_chunks(system: &System, disks: Vec<DataDisk>) -> Result<Vec<String
         }
     }
     Ok(mount_points)
+}
+
+/// Whether this node is creating the file system, and its disks are known to hold no data.
+pub(crate) fn is_unfinished_and_empty(system: &System) -> Result<bool> {
+    if !system.root.try_exists(CREATION_MARKER)? {
+        return Ok(false);
+    }
+    for disk in mounted_data_disks(system)? {
+        if !disk.is_usable() || has_data_chunks(&system.root, &disk.mount_point)? {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+/// Makes the chunkserver forget the file system of an interrupted creation, because it would refuse
+/// the next one. If any disk has data, it must go on refusing.
+pub(crate) fn release_chunkserver(system: &System) -> Result<()> {
+    let root = &system.root;
+    let server_id = format!("{MFS_DATA_DIR}/chunkserverid.mfs");
+    if !root.try_exists(&server_id)? || !is_unfinished_and_empty(system)? {
+        return Ok(());
+    }
+
+    let was_running = MfsDaemon::Chunkserver.is_running(system.runner)?;
+    if was_running {
+        MfsDaemon::Chunkserver.stop(system)?;
+    }
+    for disk in mounted_data_disks(system)? {
+        files::remove(&root.path(&disk.mount_point).join(ID_FILE))?;
+    }
+    files::remove(&root.path(&server_id))?;
+    if was_running {
+        MfsDaemon::Chunkserver.start(system)?;
+    }
+    Ok(())
 }
 
 pub(crate) fn has_chunks(root: &Sysroot, mount_point: &str) -> Result<bool> {

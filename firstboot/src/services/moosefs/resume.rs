@@ -6,8 +6,9 @@ use cias_host::system::{Sysroot, System};
 
 use super::account::daemon_account;
 use super::config_file::{ConfigFile, GENERATED_HEADER};
+use super::creation::is_unfinished_and_empty;
 use super::daemon::{MfsDaemon, lock_metadata_server, services_were_stopped};
-use super::mount_point::is_moosefs_mounted;
+use super::mount_point::{is_moosefs_mounted, unmount_for_shutdown};
 use super::{MFS_DATA_DIR, detect, metadata, protocol, restore, web};
 use crate::services::recovery::hold::STORAGE_HELD_MARKER;
 use crate::state::role::{MasterRole, is_voting};
@@ -69,9 +70,15 @@ pub(crate) fn resume_metadata_server(
         if !is_moosefs_mounted(root) {
             return Ok(false);
         }
+        let running_version = metadata::file_version(root, metadata::RUNNING_FILE)?;
+        if !metadata::is_restorable(running_version) && is_unfinished_and_empty(system)? {
+            // Only `cias run` may decide to create the file system again, and it waits on the mount.
+            log::info!("mfsmaster has ended before its first save, so its mount is removed");
+            unmount_for_shutdown(system, || false)?;
+            return Ok(false);
+        }
         ensure!(
-            saved_version.is_none()
-                && metadata::is_restorable(metadata::file_version(root, metadata::RUNNING_FILE)?),
+            saved_version.is_none() && metadata::is_restorable(running_version),
             "mfsmaster has left no usable file in {MFS_DATA_DIR}: reboot this node, and see \
              `cias status`"
         );

@@ -8,7 +8,7 @@ use cias_host::{clock, files, hex};
 use super::store::RECOVERY_DIR;
 
 /// Where a chunkserver records which file system a disk belongs to.
-const ID_FILE: &str = ".metaid";
+pub(crate) const ID_FILE: &str = ".metaid";
 
 pub(crate) fn kept_dir(point: &str) -> String {
     format!("{point}/{RECOVERY_DIR}/kept-chunks")

@@ -117,6 +117,7 @@ fn create_empty_file_system(
     }
     creation::record_start(root, &node.identity)?;
 
+    creation::release_chunkserver(system)?;
     set_aside_leftovers(system)?;
     files::write(
         &root.path(&format!("{MFS_DATA_DIR}/{}", metadata::SAVED_FILE)),
