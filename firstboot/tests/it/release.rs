@@ -1,4 +1,4 @@
-//! The release binary. `ci/test` builds it and runs these tests with `-- --ignored`. To build it:
+//! The release binary. `ci/jobs` builds it and runs these tests with `-- --ignored`. To build it:
 //! `cargo build --release --target x86_64-unknown-linux-musl -p cias-firstboot`.
 
 use std::path::{Path, PathBuf};

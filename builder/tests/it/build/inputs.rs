@@ -231,6 +231,8 @@ fn errors_are_json_with_the_json_option() {
             &[
                 "build",
                 "--json",
+                "--firstboot",
+                "cias-firstboot",
                 "--iso",
                 "none.iso",
                 "--site",

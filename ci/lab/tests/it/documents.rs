@@ -113,7 +113,7 @@ fn blocks_and_markers_are_parsed() {
 }
 
 #[test]
-#[ignore = "builds the release; ci/test runs it after ci/build"]
+#[ignore = "builds the release; ci/jobs runs it after ci/build"]
 fn the_documented_commands_succeed() {
     let directory = tempfile::tempdir().unwrap();
     let iso = look_alike::live_root(directory.path());
