@@ -2,7 +2,7 @@
 //! [`SignedChannel`]. Like the traffic of `MooseFS` itself, it is not encrypted.
 
 use std::io::{self, ErrorKind, Read, Write};
-use std::net::{Ipv4Addr, TcpStream};
+use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
@@ -16,13 +16,33 @@ pub(crate) const FAILOVER_PORT: u16 = 9424;
 /// The longest pause of the other end. It may have to stop its metadata server before it answers.
 const MAX_PAUSE: Duration = Duration::from_mins(3);
 
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
+/// No further attempt to connect begins after this time.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How often a blocked read checks whether the other end is still worth waiting for.
 const READ_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Returns whether the other end is still worth waiting for after a pause of this length.
 pub(crate) type KeepWaiting<'a> = &'a dyn Fn(Duration) -> bool;
+
+/// Connects in ever longer attempts, because a Master that has just died may still count as
+/// reachable at the first.
+fn connect_patiently(address: SocketAddr, keep_waiting: KeepWaiting) -> io::Result<TcpStream> {
+    let started = Instant::now();
+    let mut timeout = READ_POLL_INTERVAL;
+    loop {
+        match TcpStream::connect_timeout(&address, timeout) {
+            Err(error)
+                if error.kind() == ErrorKind::TimedOut
+                    && started.elapsed() < CONNECT_TIMEOUT
+                    && keep_waiting(CONNECT_TIMEOUT) =>
+            {
+                timeout *= 2;
+            }
+            result => return result,
+        }
+    }
+}
 
 /// One end of a connection.
 pub(crate) struct RpcChannel<'a> {
@@ -35,12 +55,7 @@ impl<'a> RpcChannel<'a> {
         key: &str,
         keep_waiting: KeepWaiting<'a>,
     ) -> Result<Self> {
-        let timeout = if keep_waiting(CONNECT_TIMEOUT) {
-            CONNECT_TIMEOUT
-        } else {
-            READ_POLL_INTERVAL
-        };
-        let stream = TcpStream::connect_timeout(&(address, FAILOVER_PORT).into(), timeout)
+        let stream = connect_patiently((address, FAILOVER_PORT).into(), keep_waiting)
             .with_context(|| {
                 format!("connecting to the failover manager at {address} port {FAILOVER_PORT}")
             })?;
@@ -153,9 +168,30 @@ impl Write for PatientStream<'_> {
 
 #[cfg(test)]
 mod tests {
+    use std::cell::Cell;
     use std::net::TcpListener;
 
+    use cias_host::iptables::testing::{in_new_network, shell};
+
     use super::*;
+
+    #[test]
+    fn a_silent_node_is_tried_only_while_it_counts_as_reachable() {
+        cias_host::needs_root!();
+        in_new_network(|| {
+            shell(
+                "ip link add wire up type veth peer name other-end
+                 ip link set other-end up
+                 ip address add 192.0.2.1/24 dev wire
+                 ip neighbour add 192.0.2.2 lladdr 52:54:00:00:00:02 dev wire",
+            );
+            let questions = Cell::new(0);
+            let is_reachable_once = |_| questions.replace(questions.get() + 1) == 0;
+            let silent = Ipv4Addr::new(192, 0, 2, 2);
+            assert!(RpcChannel::connect(silent, "", &is_reachable_once).is_err());
+            assert_eq!(questions.get(), 2);
+        });
+    }
 
     #[test]
     fn bytes_arrive_whole_and_only_with_the_sites_key() {

@@ -130,6 +130,25 @@ fn keepalived_takes_the_address_with_a_password_and_gives_it_up_when_it_ends() {
     );
 }
 
+/// VRRP would wait 3.80 s with priority 50.
+#[test]
+fn keepalived_waits_little_longer_than_three_advertisements_in_the_order_of_the_priorities() {
+    run_in_namespaces(
+        r#"
+        for priority in 1 49 50 64 65 254; do
+            printf '%s\n' "vrrp_instance test$priority {" 'interface wire' "virtual_router_id $priority" "priority $priority" \
+                'virtual_ipaddress {' "10.254.1.$priority" '}' '}'
+        done >keepalived.conf
+        TMPDIR=$PWD old usr/sbin/keepalived --log-detail --use-file "$PWD/keepalived.conf"
+        eventually 'ip address | grep 10.254.1.1/'
+        kill -USR1 "$(cat /run/keepalived.pid)"
+        eventually 'grep -c "Master down timer" keepalived.data | grep -x 6'
+        milliseconds=$(sed -En 's/.*Master down timer = ([0-9]{4}).*/\1/p' keepalived.data | xargs)
+        [ "$milliseconds" = '3371 3183 3179 3125 3124 3001' ]
+    "#,
+    );
+}
+
 #[test]
 fn iptables_has_the_matches_and_targets_of_our_rules_built_in() {
     run_in_namespaces(

@@ -37,7 +37,7 @@ impl Default for ElectorTiming {
         Self {
             request_interval: Duration::from_millis(500),
             lease: Duration::from_secs(3),
-            vote_binding: Duration::from_millis(3500),
+            vote_binding: Duration::from_millis(3200),
             campaign_timeout: Duration::from_secs(5),
             pause_after_campaign: Duration::from_secs(8),
             pause_after_failed_takeover: Duration::from_secs(15),

@@ -335,10 +335,10 @@ fn a_candidate_stops_at_a_vote_for_itself_that_it_cannot_save() {
 #[test]
 fn a_heartbeat_counts_without_a_master_only_if_a_majority_of_votes_was_free_when_it_was_sent() {
     let millis = Duration::from_millis;
-    // Both votes are bound until 3.5 s.
+    // Both votes are bound until 3.2 s.
     for (what, sent, answered, is_confirmed) in [
         ("both votes are free", 5000, 5100, true),
-        ("the sender's own vote is bound", 3400, 4600, false),
+        ("the sender's own vote is bound", 3100, 4600, false),
         (
             "the other vote has only just become free",
             4000,
@@ -395,12 +395,12 @@ fn confirmed_by_batch(
 
 #[test]
 fn a_batch_counts_only_if_the_vote_was_free_when_the_heartbeat_was_sent() {
-    // The voter's vote is bound until 7.5 s.
+    // The voter's vote is bound until 7.2 s.
     for (what, times, is_confirmed) in [
         ("the vote was free", [8000, 9000, 9100], true),
         ("the vote is still bound", [6000, 7000, 7100], false),
-        ("it became free later", [7400, 8400, 8400], false),
-        ("the clocks may differ", [7520, 8500, 8500], false),
+        ("it became free later", [7100, 8100, 8100], false),
+        ("the clocks may differ", [7220, 8200, 8200], false),
         ("the batch is late", [8000, 8100, 9100], false),
     ] {
         let mut voter = participant(2, votes_file(3), false);

@@ -58,7 +58,12 @@ impl ClusterSimulation<'_> {
             self.check_health(index);
         }
 
-        let timeout = 3 * SECOND + SECOND * u32::from(255 - self.priority(index)) / 256;
+        let mut skew = SECOND * u32::from(255 - self.priority(index)) / 256;
+        if self.plan.seed.is_multiple_of(2) {
+            // Half of the runs have our patched keepalived.
+            skew /= 6;
+        }
+        let timeout = 3 * SECOND + skew;
         let keepalived = &mut self.servers[index].boot.keepalived;
         if keepalived.is_healthy != Some(true) {
             keepalived.last_advert_heard = now;
