@@ -21,9 +21,10 @@ use nix::fcntl::Flock;
 
 use super::backoff::Backoff;
 use crate::cluster::enrol::serve::JOIN_LOCK_FILE;
-use crate::diagnostics::doctor::{self, Finding};
+use crate::diagnostics::doctor;
 use crate::operations::OPERATION_LOCK_FILE;
 use crate::state::{agent, journal, pause};
+use crate::status::health::examination::compare;
 
 /// For how long a node that has just come online may lack the quorum that the others see.
 const QUORUM_GRACE: Duration = Duration::from_secs(10);
@@ -76,8 +77,8 @@ fn prepare_restart(system: &System, site: &Site, ended: StackDaemon) -> Result<V
     let findings = doctor::examine(root, site)?;
     let me = journal::read_identity(root)?.name;
     let obstacle = match ended {
-        StackDaemon::Corosync => Finding::obstacle_to_corosync_start(&findings, &me),
-        StackDaemon::Pmxcfs => Finding::obstacle_to_pmxcfs_start(&findings, &me),
+        StackDaemon::Corosync => compare::obstacle_to_corosync_start(&findings, &me),
+        StackDaemon::Pmxcfs => compare::obstacle_to_pmxcfs_start(&findings, &me),
     };
     if let Some(obstacle) = obstacle {
         return Err(
@@ -107,9 +108,9 @@ pub(crate) fn regain_quorum(system: &System, site: &Site, backoff: &mut Backoff)
 
     let findings = doctor::examine(root, site)?;
     let me = journal::read_identity(root)?.name;
-    if let Some(source) = Finding::source_of_newer_conf(&findings, &me) {
+    if let Some(source) = compare::source_of_newer_conf(&findings, &me) {
         if daemon::has_exited(root)
-            && let Some(doubt) = Finding::doubt_about_history(&findings, &me)
+            && let Some(doubt) = compare::doubt_about_history(&findings, &me)
         {
             return Err(ErrorClass::TryLater
                 .error(format!("the newer configuration is not fetched: {doubt}")));
@@ -120,10 +121,10 @@ pub(crate) fn regain_quorum(system: &System, site: &Site, backoff: &mut Backoff)
         );
         return doctor::fetch_conf(system, source);
     }
-    if Finding::is_split_off(&findings, &me) {
+    if compare::is_split_off(&findings, &me) {
         return end_lasting_split(system, site, &me, backoff);
     }
-    if !Finding::needs_corosync_restart(&findings, &me) {
+    if !compare::needs_corosync_restart(&findings, &me) {
         return Ok(());
     }
 
@@ -141,7 +142,7 @@ fn end_lasting_split(system: &System, site: &Site, me: &str, backoff: &mut Backo
     let root = &system.root;
     let has_quorum =
         liveness::wait_until(system.runner, SPLIT_GRACE, || pmxcfs::claims_writable(root))?;
-    if has_quorum || !Finding::is_split_off(&doctor::examine(root, site)?, me) {
+    if has_quorum || !compare::is_split_off(&doctor::examine(root, site)?, me) {
         return Ok(());
     }
 

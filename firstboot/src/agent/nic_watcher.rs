@@ -12,9 +12,10 @@ use cias_machine::facts::ServerFacts;
 use cias_site::Site;
 
 use super::reporter::Reporter;
+use crate::cluster::bond::probe::{NicProbe, Reception};
+use crate::cluster::bond::{activate, active_nic, attribute, has_link, is_active_backup};
 use crate::converge::bond;
 use crate::converge::bond::decide::{BondAction, NicView, decide};
-use crate::converge::bond::probe::{NicProbe, Reception};
 use crate::converge::identity::hardware;
 use crate::state::journal;
 use crate::state::nic_record::{NicRecord, NicState, RecordedNic};
@@ -76,7 +77,7 @@ struct Observation {
 impl Observation {
     /// Reads the links, and forgets what a change has made invalid.
     fn follow_links(&mut self, root: &Sysroot, nics: &[RecordedNic]) {
-        let active = bond::active_nic(root);
+        let active = active_nic(root);
         if active != self.active {
             self.active = active;
             self.links.clear();
@@ -88,7 +89,7 @@ impl Observation {
         self.links
             .retain(|name, _| nics.iter().any(|nic| nic.name == *name));
         for RecordedNic { name, .. } in nics {
-            let has_link = bond::has_link(root, name);
+            let has_link = has_link(root, name);
             if self.links.get(name).map(|link| link.0) != Some(has_link) {
                 self.links.insert(name.clone(), (has_link, Instant::now()));
                 self.probe = None;
@@ -142,7 +143,7 @@ impl NicWatcher {
         for action in decide(&views, has_identity) {
             match action {
                 BondAction::Activate(nic) => {
-                    bond::activate(root, nic)?;
+                    activate(root, nic)?;
                     log::info!("agent: looks for the LAN through {nic}");
                 }
                 BondAction::SetState(nic, state) => {
@@ -167,7 +168,7 @@ impl NicWatcher {
         for nic in configured {
             if root.exists(&format!("/sys/class/net/{nic}/device/../idVendor"))
                 && root.exists(&format!("/sys/class/net/{BOND}/bonding"))
-                && let Some(index) = bond::attribute(root, nic, "ifindex")
+                && let Some(index) = attribute(root, nic, "ifindex")
                 && self.usb_indexes.get(nic) != Some(&index)
             {
                 self.usb_indexes.insert(nic.clone(), index);
@@ -181,7 +182,7 @@ impl NicWatcher {
     /// administrator has put in, taken out or used otherwise stays so.
     fn prepare_nics(&self, system: &System, configured: &[String]) -> Result<Vec<RecordedNic>> {
         let root = &system.root;
-        if !bond::is_active_backup(root) {
+        if !is_active_backup(root) {
             return Ok(Vec::new());
         }
         // The site file may have changed since the record was written.
@@ -214,7 +215,7 @@ impl NicWatcher {
         // The bond's other members are somebody's explicit choice.
         for name in bond::configured_nics(root)? {
             if nics.iter().all(|nic| nic.name != name)
-                && let Some(mac) = bond::attribute(root, &name, "address")
+                && let Some(mac) = attribute(root, &name, "address")
             {
                 nics.push(RecordedNic {
                     name,

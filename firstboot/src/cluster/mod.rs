@@ -2,6 +2,7 @@
 //! and the lists of nodes. What is specific to Proxmox VE is in [`cias_platform::cluster`].
 
 pub(crate) mod address_conflict;
+pub(crate) mod bond;
 pub mod create;
 pub(crate) mod database;
 pub mod enrol;

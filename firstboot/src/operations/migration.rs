@@ -18,7 +18,7 @@ use cias_platform::guests::volume::{LOCAL_STORAGE_PATH, Volume, VolumeLocation, 
 use cias_platform::guests::{GuestKind, config, host};
 use cias_platform::storage::Storage;
 
-use crate::diagnostics::doctor::shared_mounts;
+use crate::status::health::probes::storage::shared_mounts;
 
 /// How long a shared storage may take to answer.
 const MOUNT_TIMEOUT: Duration = Duration::from_secs(20);

@@ -2,6 +2,7 @@
 #![expect(clippy::unwrap_used, reason = "a test stops at the first surprise")]
 #![expect(clippy::disallowed_methods, reason = "tests set their machines up")]
 
+mod acknowledge;
 mod address_assignment;
 mod address_conflict;
 mod agent;

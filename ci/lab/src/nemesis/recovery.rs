@@ -211,7 +211,7 @@ fn check_doctor(json: &str) -> Result<()> {
     let report: DoctorReport =
         serde_json::from_str(json).with_context(|| format!("the doctor says {json:?}"))?;
     let is_harmless =
-        |found: &str| found.contains(" 0 of them none: MooseFS") || found.contains("cias revert");
+        |found: &str| found.contains("too few copies: MooseFS") || found.contains("cias revert");
     match report
         .findings
         .iter()
@@ -317,8 +317,8 @@ mod tests {
             ))
         };
         check_doctor(r#"{"findings": []}"#).unwrap();
-        check("3 chunks have too few copies, 0 of them none: MooseFS makes them").unwrap();
-        check("30 chunks have too few copies, 10 of them none: MooseFS makes them").unwrap_err();
+        check("3 chunks have too few copies: MooseFS makes them").unwrap();
+        check("a is damaged: there is no valid copy of 10 of its chunks").unwrap_err();
         check_doctor("server 0 is off").unwrap_err();
     }
 }

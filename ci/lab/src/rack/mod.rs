@@ -405,7 +405,7 @@ impl<'n> Rack<'n> {
     /// Whether the doctor of a healthy cluster may print this line.
     fn is_harmless_doctor_line(&self, line: &str) -> bool {
         // MooseFS takes up to five minutes to make the copies of a node that is gone.
-        let is_copying = line.contains(" 0 of them none: MooseFS");
+        let is_copying = line.contains("too few copies: MooseFS");
         let is_set_aside =
             line.contains("cias revert") && self.count_mails(&["has set the disks of guest"]) > 0;
         let is_old_mount = line.contains("mounted by an earlier release") && self.has_old_mounts;

@@ -96,8 +96,13 @@ fn wait_at_the_workstation(lab: &Lab, rack: &Rack) -> Result<()> {
 }
 
 fn watch_guests_start(rack: &Rack, browser: &Browser) -> Result<()> {
-    for (index, id) in [(1, 101), (2, 102)] {
-        rack.create_guest(index, id, GuestDisks::Shared)?;
+    for (index, id, disks) in [
+        (1, 101, GuestDisks::Shared),
+        (2, 102, GuestDisks::Shared),
+        (0, 103, GuestDisks::Local),
+        (0, 104, GuestDisks::Shared),
+    ] {
+        rack.create_guest(index, id, disks)?;
         let row = format!("tr#guest-{id}[data-state=running]");
         wait_for_text(rack, browser, &row, NODE_NAMES[index])?;
     }
@@ -115,6 +120,7 @@ fn watch_guests_start(rack: &Rack, browser: &Browser) -> Result<()> {
         ensure!(findings == "", "a healthy cluster has findings: {findings}");
         Ok(())
     })?;
+    rack.wait_until_guest_protected(104)?;
     browser.save_screenshot("three-nodes")?;
     rack.note("the page shows three nodes and their guests");
     Ok(())
@@ -167,7 +173,23 @@ fn watch_the_master_die(rack: &Rack, browser: &Browser) -> Result<()> {
     wait_for_node(rack, browser, 0, "unreachable")?;
     wait_for_text(rack, browser, "#findings li", NODE_NAMES[0])?;
     wait_for_text(rack, browser, "#events ol.steps li", "clients write again")?;
-    wait_for_text(rack, browser, "#health[data-level=error]", "attention")?;
+    let headline = format!("{} is unreachable", NODE_NAMES[0]);
+    wait_for_text(rack, browser, "#health[data-level=error] h1", &headline)?;
+    wait_for_text(rack, browser, "#findings li", "103 stays down")?;
+    wait_for_text(rack, browser, "#findings li", "104 restart")?;
+    wait_for_text(rack, browser, "#promise-writes[data-state=ok]", "ok")?;
+    for text in ["unknown", "cias remove"] {
+        ensure!(
+            browser.ensure_shows("#health", text).is_err(),
+            "the page of a dead node says {text:?}"
+        );
+    }
+    // The living nodes go on testing writes.
+    rack.servers[1].run("touch /run/after-takeover")?;
+    rack.wait_on(
+        1,
+        "[ /mnt/mfs/.cias-probes/$HOSTNAME -nt /run/after-takeover ]",
+    )?;
     browser.save_screenshot("takeover")?;
     rack.note("the page shows the dead node, and the steps of the takeover");
 

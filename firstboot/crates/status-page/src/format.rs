@@ -39,7 +39,7 @@ pub(crate) fn thousands(number: u64) -> String {
 }
 
 /// Such as `1 node` or `2 nodes`.
-pub(crate) fn count_of(count: u64, noun: &str) -> String {
+pub fn count_of(count: u64, noun: &str) -> String {
     let ending = if count == 1 { "" } else { "s" };
     format!("{} {noun}{ending}", thousands(count))
 }

@@ -216,6 +216,7 @@ mod tests {
             free_bytes: 1,
         });
         snapshot.findings.push(Finding {
+            id: Some(markup()),
             level: Level::Error,
             kind: markup(),
             node: markup(),

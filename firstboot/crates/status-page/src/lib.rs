@@ -6,10 +6,11 @@
 pub mod announcement;
 mod assemble;
 pub mod client;
-mod format;
+pub mod format;
 mod html;
 mod metrics;
 mod peers;
+pub mod problem;
 pub mod promises;
 pub mod readings;
 mod routes;

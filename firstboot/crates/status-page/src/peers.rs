@@ -14,7 +14,7 @@ use cias_host::system::Sysroot;
 use serde::{Deserialize, Serialize};
 
 use crate::client::get_json;
-use crate::promises::HealthReading;
+use crate::promises::{HealthReading, Promise};
 use crate::readings::{
     BackupsReading, ClusterReading, DisksReading, DoctorReading, ElectionReading, EventsReading,
     NodeReading, PageSettings, Reading, monotonic_ms,
@@ -52,6 +52,10 @@ pub(crate) struct NodeReport {
     node: Option<Reading<NodeReading>>,
     disks: Option<Reading<DisksReading>>,
     health: Option<Reading<HealthReading>>,
+    /// The probes of [`Promise::Cluster`]. Release 0.3.0 could not read that, so in `health` they pass
+    /// for probes of the redundancy.
+    #[serde(default)]
+    cluster_probes: BTreeSet<String>,
     storage: Option<Reading<Storage>>,
     backups: Option<Reading<BackupsReading>>,
     doctor: Option<Reading<DoctorReading>>,
@@ -61,10 +65,20 @@ pub(crate) struct NodeReport {
 impl NodeReport {
     pub(crate) fn of_this_node(root: &Sysroot) -> Self {
         let events = Reading::<EventsReading>::read_last(root);
+        let mut health = Reading::<HealthReading>::read_last(root);
+        let mut cluster_probes = BTreeSet::new();
+        for result in health.iter_mut().flat_map(|it| &mut it.value.results) {
+            if result.promise == Promise::Cluster {
+                result.promise = Promise::Redundancy;
+                cluster_probes.insert(result.probe.clone());
+            }
+        }
+
         Self {
             node: Reading::read_last(root),
             disks: Reading::read_last(root),
-            health: Reading::read_last(root),
+            health,
+            cluster_probes,
             storage: Reading::read_last(root),
             backups: Reading::read_last(root),
             doctor: Reading::read_last(root),
@@ -104,7 +118,12 @@ impl Reports {
         let node = shifted(report.node, shift_ms)?;
         let name = node.value.progress.name.clone();
         let disks = shifted(report.disks, shift_ms);
-        let health = shifted(report.health, shift_ms);
+        let mut health = shifted(report.health, shift_ms);
+        for result in health.iter_mut().flat_map(|it| &mut it.value.results) {
+            if report.cluster_probes.contains(&result.probe) {
+                result.promise = Promise::Cluster;
+            }
+        }
         self.nodes.insert(
             name.clone(),
             ReportedNode {
@@ -324,6 +343,7 @@ mod tests {
             node: None,
             disks: None,
             health: None,
+            cluster_probes: BTreeSet::new(),
             storage: Some(Reading {
                 at_ms: now_ms - age_ms,
                 value: Storage {

@@ -1,10 +1,11 @@
 //! What a site promises, and what the probes of those promises report (docs/concepts/health.md).
 //! The doctor, `cias status`, the page, the metrics and the mails are all made from these results.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+pub use crate::problem::Problem;
 use crate::snapshot::Level;
 
 /// The id of the problem that chunks have too few copies.
@@ -21,6 +22,9 @@ pub enum Promise {
     Backups,
     Certificates,
     Alarms,
+    /// The daemons, files and settings on which all promises rest. This is not in [`Self::ALL`], and
+    /// shows only in findings.
+    Cluster,
 }
 
 impl Promise {
@@ -45,6 +49,7 @@ impl Promise {
             Self::Backups => "backups",
             Self::Certificates => "certificates",
             Self::Alarms => "alarms",
+            Self::Cluster => "cluster",
         }
     }
 
@@ -55,9 +60,10 @@ impl Promise {
             Self::Space => "There is free space",
             Self::Redundancy => "The site survives losing a node",
             Self::Gateway => "The gateway serves",
-            Self::Backups => "Guests are backed up",
+            Self::Backups => "No backup was missed",
             Self::Certificates => "Certificates are valid",
             Self::Alarms => "Alarms arrive",
+            Self::Cluster => "The cluster is in order",
         }
     }
 
@@ -117,36 +123,6 @@ impl PromiseState {
     }
 }
 
-/// One reason why a promise is not simply ok.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Problem {
-    /// Stays the same while the problem lasts. That of a node's own problem ends with `@NODE`.
-    pub id: String,
-    pub state: PromiseState,
-    pub message: String,
-    /// What repairs or explains it, on the node that reports it.
-    pub command: Option<String>,
-}
-
-impl Problem {
-    pub fn new(state: PromiseState, id: impl Into<String>, message: impl Into<String>) -> Self {
-        Self {
-            id: id.into(),
-            state,
-            message: message.into(),
-            command: None,
-        }
-    }
-
-    #[must_use]
-    pub fn with_command(self, command: impl Into<String>) -> Self {
-        Self {
-            command: Some(command.into()),
-            ..self
-        }
-    }
-}
-
 /// What one probe has found. A probe with nothing to check has no result.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProbeResult {
@@ -166,21 +142,27 @@ impl ProbeResult {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct HealthReading {
     pub results: Vec<ProbeResult>,
+    /// What this node sees of the others, for its own page, which must work without a Master.
+    #[serde(default)]
+    pub view: Vec<Problem>,
     /// The results include the probes of the whole site, which only the Master runs.
     pub covers_site: bool,
     /// The ids of the warnings that the administrator accepts.
     pub acknowledged: BTreeSet<String>,
 }
 
-/// Each problem with its promise. Of two probes that see the same one, the first counts.
+/// Each problem with its promise. Of two probes that see the same one, the worse counts, or else the
+/// first.
 pub fn problems_in(results: &[ProbeResult]) -> Vec<(Promise, &Problem)> {
-    let mut ids = BTreeSet::new();
-    let mut problems = Vec::new();
+    let mut indexes = BTreeMap::new();
+    let mut problems: Vec<(Promise, &Problem)> = Vec::new();
     for result in results {
         for problem in &result.problems {
-            let is_new = ids.insert(&problem.id);
-            if is_new {
+            let index = *indexes.entry(&problem.id).or_insert(problems.len());
+            if index == problems.len() {
                 problems.push((result.promise, problem));
+            } else if problems[index].1.state < problem.state {
+                problems[index] = (result.promise, problem);
             }
         }
     }

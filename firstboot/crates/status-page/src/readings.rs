@@ -176,7 +176,7 @@ pub struct ConfiguredGuest {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct BackupsReading(pub BTreeMap<u32, u64>);
 
-/// What the doctor found when it last ran on a node.
+/// Dates the last comparison of the nodes. Only releases up to 0.3.0 list findings here.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct DoctorReading(pub Vec<Finding>);
 

@@ -131,7 +131,7 @@ impl Routes {
         Arc::clone(cached)
     }
 
-    /// Tells the collector that somebody watches, so that the Master's has the doctor look again.
+    /// Tells the collector that somebody watches, so that the Master's lists the backups more often.
     fn mark_viewed(&self) {
         let mut marked_at = self
             .marked_viewed_at

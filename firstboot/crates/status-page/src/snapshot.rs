@@ -70,6 +70,8 @@ pub struct PromiseStatus {
 /// One thing that is wrong.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Finding {
+    /// What `cias doctor --acknowledge` takes; `None` unless a probe has found this.
+    pub id: Option<String>,
     pub level: Level,
     /// Such as `no-master` or `chunks`.
     pub kind: String,

@@ -1,6 +1,6 @@
 //! Decides from the results of probing which NICs belong in the LAN's bond. No I/O.
 
-use super::probe::Reception;
+use crate::cluster::bond::probe::Reception;
 use crate::state::nic_record::NicState;
 
 /// What is known about a NIC that is in the bond, or may join it.
@@ -108,8 +108,8 @@ fn rescue(nics: &[NicView]) -> Vec<BondAction<'_>> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::probe::LanSigns;
     use super::*;
+    use crate::cluster::bond::probe::LanSigns;
 
     /// Decides for NICs that are described by words, and named by their position.
     fn actions(nics: &str, has_identity: bool) -> String {

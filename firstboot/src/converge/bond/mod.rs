@@ -1,8 +1,6 @@
 //! Reads and changes the members of the LAN's bond, in the running kernel and for the next boot.
 
-mod bridge_listener;
 pub(crate) mod decide;
-pub(crate) mod probe;
 
 use anyhow::{Context, Result, ensure};
 use cias_host::files;
@@ -12,39 +10,10 @@ use cias_host::system::{Sysroot, System};
 use cias_platform::network;
 
 use super::identity::interfaces::{bond_nics, has_use_for, with_bond_member};
+use crate::cluster::bond::{attribute, master_of, write_bonding};
 
 /// Holds the changes from the web interface until they are applied.
 const PENDING_INTERFACES_FILE: &str = "/etc/network/interfaces.new";
-
-/// What sysfs shows about an interface.
-pub(crate) fn attribute(root: &Sysroot, interface: &str, name: &str) -> Option<String> {
-    root.read_trimmed(&format!("/sys/class/net/{interface}/{name}"))
-}
-
-pub(crate) fn has_link(root: &Sysroot, nic: &str) -> bool {
-    attribute(root, nic, "carrier").as_deref() == Some("1")
-}
-
-/// The bond or bridge that `nic` is in.
-pub(crate) fn master_of(root: &Sysroot, nic: &str) -> Option<String> {
-    // Kernel 2.6.32 has the first link only for bonds.
-    ["master", "brport/bridge"]
-        .iter()
-        .find_map(|link| root.link_target_name(&format!("/sys/class/net/{nic}/{link}")))
-}
-
-pub(crate) fn is_active_backup(root: &Sysroot) -> bool {
-    attribute(root, BOND, "bonding/mode").is_some_and(|mode| mode.starts_with("active-backup"))
-}
-
-/// The NIC that carries the traffic of an active-backup bond.
-pub(crate) fn active_nic(root: &Sysroot) -> Option<String> {
-    attribute(root, BOND, "bonding/active_slave").filter(|name| !name.is_empty())
-}
-
-pub(crate) fn activate(root: &Sysroot, nic: &str) -> Result<()> {
-    write_bonding(root, "active_slave", nic)
-}
 
 /// The NICs that the bond gets at the next boot.
 pub(crate) fn configured_nics(root: &Sysroot) -> Result<Vec<String>> {
@@ -143,11 +112,4 @@ fn set_link(system: &System, nic: &str, state: &str) -> Result<()> {
         .runner
         .run(&Command::new("ip").args(["link", "set", "dev", nic, state]))?;
     Ok(())
-}
-
-fn write_bonding(root: &Sysroot, name: &str, value: &str) -> Result<()> {
-    files::write_kernel_file(
-        &root.path(&format!("/sys/class/net/{BOND}/bonding/{name}")),
-        value,
-    )
 }

@@ -10,140 +10,116 @@ use cias_platform::guests::{commands, config};
 use cias_platform::pmxcfs;
 use cias_platform::pmxcfs::BACKUP_SCHEDULE;
 use cias_site::Site;
+use cias_status_page::problem::Fix;
 use nix::sys::signal::Signal;
-use serde::{Deserialize, Serialize};
 
-use super::configuration;
 use crate::cluster::{database, membership_steps, peers};
 use crate::services::moosefs::daemon::MfsDaemon;
 use crate::state::journal;
+use crate::status::health::probes::{configuration, drive_cache};
 
-/// A repair that one node makes on itself. [`Fix::describe`] says what each does.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub(super) enum Fix {
-    Restart,
-    #[serde(rename = "start-cman")]
-    StartCorosync,
-    RestartCorosync,
-    EndSplit,
-    RestartOrFetchFrom(String),
-    FetchFrom(String),
-    FetchConfFrom(String),
-    ClusterConf,
-    Credentials,
-    Cron,
-    Unlock(u32),
-    Metalogger,
-    WriteThrough(u32),
-}
-
-impl Fix {
-    pub(crate) fn describe(&self) -> String {
-        match self {
-            Self::Restart => "restart the cluster stack".to_owned(),
-            Self::StartCorosync => "start the cluster stack".to_owned(),
-            Self::RestartCorosync => "restart corosync".to_owned(),
-            Self::EndSplit => "stop corosync, and start it again after a pause".to_owned(),
-            Self::RestartOrFetchFrom(node) => {
-                format!(
-                    "restart the cluster stack; if that fails, {}",
-                    Self::FetchFrom(node.clone()).describe()
-                )
-            }
-            Self::FetchFrom(node) => {
-                format!(
-                    "keep the database below {}, and fetch that of {node}",
-                    database::SAVED_DIR
-                )
-            }
-            Self::FetchConfFrom(node) => {
-                format!("fetch the cluster's configuration from {node}, and restart corosync")
-            }
-            Self::ClusterConf => {
-                "put the cluster's configuration back from its other copy".to_owned()
-            }
-            Self::Credentials => "make and publish what is missing".to_owned(),
-            Self::Cron => "make comments of the wrong lines, and end the last one".to_owned(),
-            Self::Unlock(id) => format!("unlock guest {id}"),
-            Self::Metalogger => "restart the metalogger".to_owned(),
-            Self::WriteThrough(id) => {
-                format!("set cache=writethrough on the MooseFS drives of VM {id}")
-            }
+pub(super) fn describe(fix: &Fix) -> String {
+    match fix {
+        Fix::Restart => "restart the cluster stack".to_owned(),
+        Fix::StartCorosync => "start the cluster stack".to_owned(),
+        Fix::RestartCorosync => "restart corosync".to_owned(),
+        Fix::EndSplit => "stop corosync, and start it again after a pause".to_owned(),
+        Fix::RestartOrFetchFrom(node) => {
+            format!(
+                "restart the cluster stack; if that fails, {}",
+                describe(&Fix::FetchFrom(node.clone()))
+            )
+        }
+        Fix::FetchFrom(node) => {
+            format!(
+                "keep the database below {}, and fetch that of {node}",
+                database::SAVED_DIR
+            )
+        }
+        Fix::FetchConfFrom(node) => {
+            format!("fetch the cluster's configuration from {node}, and restart corosync")
+        }
+        Fix::ClusterConf => "put the cluster's configuration back from its other copy".to_owned(),
+        Fix::Credentials => "make and publish what is missing".to_owned(),
+        Fix::Cron => "make comments of the wrong lines, and end the last one".to_owned(),
+        Fix::Unlock(id) => format!("unlock guest {id}"),
+        Fix::Metalogger => "restart the metalogger".to_owned(),
+        Fix::WriteThrough(id) => {
+            format!("set cache=writethrough on the MooseFS drives of VM {id}")
         }
     }
+}
 
-    pub(crate) fn apply(&self, system: &System, site: &Site) -> Result<()> {
-        let root = &system.root;
-        let shared_conf = cluster::of(root).shared_conf();
-        let local_conf = cluster::of(root).local_conf();
-        match self {
-            Self::Restart => database::restart_stack(system)
-                .context("if its database is damaged: `cias rebuild`"),
-            Self::StartCorosync => {
-                let _lock = database::lock_journal(system)?;
-                daemon::start_and_wait(system)
-            }
-            Self::RestartOrFetchFrom(node) => database::restart_stack(system).or_else(|error| {
-                log::info!("the restart failed, so the database of {node} is fetched: {error:#}");
-                fetch_database(system, site, node)
-            }),
-            Self::RestartCorosync => daemon::restart_after_absence(system),
-            Self::EndSplit => daemon::restart_to_end_split(system),
-            Self::FetchFrom(node) => fetch_database(system, site, node),
-            Self::FetchConfFrom(node) => fetch_conf(system, node),
-            Self::ClusterConf if conf_recovery::is_conf_missing(root) => {
-                conf_recovery::restore_conf_with_quorum(system)
-            }
-            Self::ClusterConf if root.exists(shared_conf) => files::write(
-                &root.path(local_conf),
-                files::encode_lossless(&root.read_text(shared_conf)?),
-                0o640,
-            ),
-            Self::ClusterConf => pmxcfs::write_shared(
-                &root.path(shared_conf),
-                files::encode_lossless(&root.read_text(local_conf)?),
-            ),
-            Self::Credentials => {
-                let certificate = pmxcfs::node_tls_certificate(&journal::read_identity(root)?.name);
-                if configuration::is_of_another_cluster(system, &certificate) {
-                    files::rename(
-                        &root.path(&certificate),
-                        &root.path(&format!("{certificate}.before")),
-                    )?;
-                }
-                credentials::create_missing(system)?;
-                let complaint = pvecm::attempt(system.runner, &pvecm::update_certificates())?;
-                // The next examination tells whether anything is still missing.
-                if !complaint.is_empty() {
-                    log::debug!("updating the certificates: {complaint}");
-                }
-                Ok(())
-            }
-            Self::Cron => {
-                let text =
-                    configuration::comment_out_invalid_lines(&root.read_text(BACKUP_SCHEDULE)?);
-                pmxcfs::write_shared(&root.path(BACKUP_SCHEDULE), files::encode_lossless(&text))
-            }
-            Self::Unlock(id) => {
-                let (_, kind) = config::find_guest(root, *id)?
-                    .with_context(|| format!("guest {id} is gone"))?;
-                system.runner.run(&commands::unlock(kind, *id))?;
-                Ok(())
-            }
-            Self::WriteThrough(id) => super::drive_cache::set_writethrough(system, *id),
-            Self::Metalogger => {
-                anyhow::ensure!(
-                    !root.exists(&MfsDaemon::Metalogger.hold_marker()),
-                    "a takeover is under way"
-                );
-                MfsDaemon::Metalogger.stop_with_signal(
-                    system,
-                    Signal::SIGKILL,
-                    Duration::from_mins(1),
+pub(super) fn apply(fix: &Fix, system: &System, site: &Site) -> Result<()> {
+    let root = &system.root;
+    let shared_conf = cluster::of(root).shared_conf();
+    let local_conf = cluster::of(root).local_conf();
+    match fix {
+        Fix::Restart => {
+            database::restart_stack(system).context("if its database is damaged: `cias rebuild`")
+        }
+        Fix::StartCorosync => {
+            let _lock = database::lock_journal(system)?;
+            daemon::start_and_wait(system)
+        }
+        Fix::RestartOrFetchFrom(node) => database::restart_stack(system).or_else(|error| {
+            log::info!("the restart failed, so the database of {node} is fetched: {error:#}");
+            fetch_database(system, site, node)
+        }),
+        Fix::RestartCorosync => daemon::restart_after_absence(system),
+        Fix::EndSplit => daemon::restart_to_end_split(system),
+        Fix::FetchFrom(node) => fetch_database(system, site, node),
+        Fix::FetchConfFrom(node) => fetch_conf(system, node),
+        Fix::ClusterConf if conf_recovery::is_conf_missing(root) => {
+            conf_recovery::restore_conf_with_quorum(system)
+        }
+        Fix::ClusterConf if root.exists(shared_conf) => files::write(
+            &root.path(local_conf),
+            files::encode_lossless(&root.read_text(shared_conf)?),
+            0o640,
+        ),
+        Fix::ClusterConf => pmxcfs::write_shared(
+            &root.path(shared_conf),
+            files::encode_lossless(&root.read_text(local_conf)?),
+        ),
+        Fix::Credentials => {
+            let certificate = pmxcfs::node_tls_certificate(&journal::read_identity(root)?.name);
+            if configuration::is_of_another_cluster(system, &certificate) {
+                files::rename(
+                    &root.path(&certificate),
+                    &root.path(&format!("{certificate}.before")),
                 )?;
-                MfsDaemon::Metalogger.control_unless_held(system, "start")
             }
+            credentials::create_missing(system)?;
+            let complaint = pvecm::attempt(system.runner, &pvecm::update_certificates())?;
+            // The next examination tells whether anything is still missing.
+            if !complaint.is_empty() {
+                log::debug!("updating the certificates: {complaint}");
+            }
+            Ok(())
+        }
+        Fix::Cron => {
+            let text = configuration::comment_out_invalid_lines(&root.read_text(BACKUP_SCHEDULE)?);
+            pmxcfs::write_shared(&root.path(BACKUP_SCHEDULE), files::encode_lossless(&text))
+        }
+        Fix::Unlock(id) => {
+            let (_, kind) =
+                config::find_guest(root, *id)?.with_context(|| format!("guest {id} is gone"))?;
+            system.runner.run(&commands::unlock(kind, *id))?;
+            Ok(())
+        }
+        Fix::WriteThrough(id) => drive_cache::set_writethrough(system, *id),
+        Fix::Metalogger => {
+            anyhow::ensure!(
+                !root.exists(&MfsDaemon::Metalogger.hold_marker()),
+                "a takeover is under way"
+            );
+            MfsDaemon::Metalogger.stop_with_signal(
+                system,
+                Signal::SIGKILL,
+                Duration::from_mins(1),
+            )?;
+            MfsDaemon::Metalogger.control_unless_held(system, "start")
         }
     }
 }

@@ -10,16 +10,17 @@ use cias_platform::guests::config::GuestConfig;
 use cias_platform::storage::MOOSEFS_MOUNT_POINT;
 use cias_site::Site;
 
-use super::node_report::Pace;
 use crate::master::guests::ha_resources;
 use crate::services::moosefs::detect::{self, MooseFsOrigin};
 use crate::services::moosefs::file_users;
+use crate::services::recovery::settings::RecoveryRecord;
+use crate::status::health::probes::Pace;
 
 pub(super) fn collect(root: &Sysroot, site: &Site, pace: Pace) -> Vec<String> {
     [
         unprotected_writes(root, pace),
         guests_outside_ha(root, site, pace),
-        super::recovery::kept_chunks(root, pace),
+        kept_chunks(root, pace),
     ]
     .concat()
 }
@@ -33,6 +34,18 @@ fn guests_outside_ha(root: &Sysroot, site: &Site, pace: Pace) -> Vec<String> {
     // An `/etc/pve` that fails or hangs is a finding.
     let describe = move || ha_resources::describe_left_out(&root, &site).unwrap_or_default();
     within(pace.response_timeout() / 5, describe).unwrap_or_default()
+}
+
+/// A note until the administrator has accepted a recovery.
+fn kept_chunks(root: &Sysroot, pace: Pace) -> Vec<String> {
+    let root = root.clone();
+    // An `/etc/pve` that fails or hangs is a finding.
+    match within(pace.response_timeout() / 5, move || RecoveryRecord::read(&root)) {
+        Some(Ok(record)) if record.keeps_chunks() => vec![
+            "no chunk from before the recovery frees its space until you run `cias recover --accept`".to_owned(),
+        ],
+        _ => Vec::new(),
+    }
 }
 
 fn unprotected_writes(root: &Sysroot, pace: Pace) -> Vec<String> {

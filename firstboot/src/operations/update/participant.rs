@@ -121,7 +121,7 @@ fn check_health(local_node: &LocalNode, accepts_pending: bool) -> Result<()> {
     let mut diagnosis = doctor::diagnose(local_node.root, &local_node.site)?;
     diagnosis
         .findings
-        .retain(|finding| !finding.is_about_hook());
+        .retain(|finding| !["hook", "pve-versions"].contains(&finding.name()));
     let obstacle = match (diagnosis.findings.first(), diagnosis.pending.first()) {
         (Some(finding), _) => format!("{}: {}", finding.node, finding.message),
         (None, Some(pending)) if !accepts_pending => pending.clone(),

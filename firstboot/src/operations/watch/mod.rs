@@ -31,7 +31,7 @@ pub enum Watcher {
     Power,
     /// Remount what hangs only on this node
     Mounts,
-    /// Mail the new findings of `cias doctor`
+    /// On the Master: keep the originals of damaged chunks
     Health,
     /// On the Master: set up or remove the QDevice that the site names
     Qdevice,

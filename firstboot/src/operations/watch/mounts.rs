@@ -15,7 +15,6 @@ use nix::sys::signal::{Signal, kill};
 
 use super::WatchPass;
 use crate::cluster::peers;
-use crate::diagnostics::doctor::shared_mounts;
 use crate::master::elector::view::ElectorView;
 use crate::master::guests::processes;
 use crate::notify::event::EventKind;
@@ -23,6 +22,7 @@ use crate::operations::local_node::LocalNode;
 use crate::operations::report::OperationReport;
 use crate::operations::request;
 use crate::services::moosefs::full::may_writes_wait;
+use crate::status::health::probes::storage::shared_mounts;
 
 /// How long a mount may take to answer: before another node is asked, and once more afterwards.
 const MOUNT_TIMEOUT: Duration = Duration::from_secs(20);

@@ -7,7 +7,6 @@
 mod arrivals;
 mod cluster;
 mod disks;
-mod doctor;
 mod election;
 mod events;
 mod node;
@@ -76,7 +75,6 @@ pub(crate) fn run(root: &Sysroot) -> Result<()> {
     spawn(root, &site, cluster::ClusterGuests::default());
     spawn(root, &site, storage::MetadataServer);
     spawn(root, &site, storage::Backups::default());
-    spawn(root, &site, doctor::DoctorScheduler::default());
 
     while !startup::is_executable_replaced() {
         std::thread::sleep(SETTINGS_POLL_INTERVAL);

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use anyhow::Result;
 use cias_host::system::Sysroot;
 use cias_platform::pmxcfs::{self, cias::ACKNOWLEDGED_WARNINGS};
-use cias_status_page::promises::{ProbeResult, PromiseState};
+use cias_status_page::promises::{Problem, PromiseState};
 
 pub(crate) fn read(root: &Sysroot) -> Result<BTreeSet<String>> {
     let text = pmxcfs::read_or_empty(root, ACKNOWLEDGED_WARNINGS)?;
@@ -18,8 +18,11 @@ pub(crate) fn write(root: &Sysroot, ids: &BTreeSet<String>) -> Result<()> {
 }
 
 /// A warning that has become a failure counts again.
-pub(crate) fn apply(ids: &BTreeSet<String>, results: &mut [ProbeResult]) {
-    for problem in results.iter_mut().flat_map(|result| &mut result.problems) {
+pub(crate) fn apply<'a>(
+    ids: &BTreeSet<String>,
+    problems: impl IntoIterator<Item = &'a mut Problem>,
+) {
+    for problem in problems {
         if problem.state.can_be_acknowledged() && ids.contains(&problem.id) {
             problem.state = PromiseState::Acknowledged;
         }
@@ -28,8 +31,6 @@ pub(crate) fn apply(ids: &BTreeSet<String>, results: &mut [ProbeResult]) {
 
 #[cfg(test)]
 mod tests {
-    use cias_status_page::promises::{Problem, Promise};
-
     use super::*;
 
     #[test]
@@ -40,13 +41,9 @@ mod tests {
             ("b", Warning, Warning),
             ("a", Failed, Failed),
         ] {
-            let mut results = [ProbeResult {
-                promise: Promise::Space,
-                probe: String::new(),
-                problems: vec![Problem::new(state, id, "")],
-            }];
-            apply(&["a".to_owned()].into(), &mut results);
-            assert_eq!(Promise::Space.state_in(&results), wanted);
+            let mut problem = Problem::new(state, id, "");
+            apply(&["a".to_owned()].into(), [&mut problem]);
+            assert_eq!(problem.state, wanted);
         }
     }
 }

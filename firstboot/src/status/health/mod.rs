@@ -1,9 +1,12 @@
 //! Whether the site keeps its promises (docs/concepts/health.md).
 //!
 //! [`probes`] has the table of all probes. The collector's [`monitor`] runs them and publishes their
-//! results, from which the page, the doctor, `cias status` and the [`mail`] are made.
+//! results, from which the page, the doctor, `cias status` and the [`mail`] are made. An
+//! [`examination`] has all nodes run their quick probes again, and compares the nodes.
 
 pub(crate) mod acknowledged;
+mod causes;
+pub(crate) mod examination;
 mod mail;
 pub(super) mod monitor;
 pub(crate) mod probes;

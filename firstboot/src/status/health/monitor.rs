@@ -11,14 +11,17 @@ use std::time::Duration;
 use anyhow::Result;
 use cias_host::system::{Sysroot, System};
 use cias_host::{clock, logging};
+use cias_platform::pmxcfs;
 use cias_platform::programs::quiet_runner;
 use cias_site::Site;
-use cias_status_page::promises::{HealthReading, ProbeResult};
+use cias_status_page::problem::NO_QUORUM_PROBLEM;
+use cias_status_page::promises::{HealthReading, ProbeResult, Problem, Promise, PromiseState};
 use cias_status_page::readings::Reading;
 
 use super::acknowledged;
+use super::causes::{self, Causes};
 use super::mail::HealthMailer;
-use super::probes::{PROBES, ProbedNode, Scope};
+use super::probes::{PROBES, Probe, ProbedNode, Schedule, Scope};
 use super::tracker::ProbeTracker;
 use crate::cluster::{last_cluster, peers};
 use crate::master::guests::site_maintenance;
@@ -36,6 +39,7 @@ struct MonitorState {
     /// In the order of [`PROBES`].
     trackers: Vec<ProbeTracker>,
     acknowledged: BTreeSet<String>,
+    causes: Causes,
 }
 
 #[derive(Clone)]
@@ -54,10 +58,11 @@ impl HealthMonitor {
                 node: None,
                 trackers: PROBES.iter().map(|it| ProbeTracker::new(it, now)).collect(),
                 acknowledged: BTreeSet::new(),
+                causes: Causes::default(),
             })),
         };
 
-        for index in 0..PROBES.len() {
+        for index in (0..PROBES.len()).filter(|index| PROBES[*index].schedule != Schedule::Never) {
             let monitor = monitor.clone();
             std::thread::spawn(move || monitor.repeat_probe(index));
         }
@@ -98,6 +103,15 @@ impl HealthMonitor {
         self.lock().node.clone()
     }
 
+    fn runs(&self, probe: &Probe, node: &ProbedNode) -> bool {
+        match probe.schedule {
+            Schedule::InScope => node.probes(probe.scope),
+            Schedule::OnRealMachine => node.probes(probe.scope) && self.root.is_real(),
+            Schedule::OnEveryNode => true,
+            Schedule::Never => false,
+        }
+    }
+
     fn repeat_probe(&self, index: usize) {
         let _muted = logging::mute();
         let runner = quiet_runner();
@@ -106,16 +120,26 @@ impl HealthMonitor {
         let mut check = (probe.create)();
 
         loop {
-            let Some(node) = self.node().filter(|node| node.probes(probe.scope)) else {
+            let Some(node) = self.node().filter(|node| self.runs(probe, node)) else {
                 self.lock().trackers[index].forget();
                 check = (probe.create)();
                 std::thread::sleep(PUBLISH_INTERVAL);
                 continue;
             };
-            self.lock().trackers[index].begin_run(clock::monotonic(), node.is_setting_up);
-            let outcome = check.run(&system, &node);
+            let started_at = clock::monotonic();
+            self.lock().trackers[index].begin_run(started_at, node.is_setting_up);
+            let outcome = if probe.needs_quorum && !pmxcfs::claims_writable(&self.root) {
+                let message = "/etc/pve is checked once it has quorum";
+                Ok(Some(vec![
+                    Problem::new(PromiseState::Pending, probe.name, message)
+                        .with_cause(NO_QUORUM_PROBLEM),
+                ]))
+            } else {
+                check.run(&system, &node)
+            };
             self.lock().trackers[index].end_run(outcome, clock::monotonic());
-            std::thread::sleep(probe.interval);
+            let pause = self.lock().trackers[index].pause(clock::since(started_at));
+            std::thread::sleep(pause);
         }
     }
 
@@ -136,23 +160,40 @@ impl HealthMonitor {
         });
     }
 
-    fn results(&self, node: &ProbedNode, is_wanted: impl Fn(Scope) -> bool) -> Vec<ProbeResult> {
-        let state = self.lock();
+    fn results(&self, node: &ProbedNode, is_wanted: impl Fn(&Probe) -> bool) -> Vec<ProbeResult> {
+        let mut state = self.lock();
         let now = clock::monotonic();
         let mut results = Vec::new();
         for (probe, tracker) in PROBES.iter().zip(&state.trackers) {
-            if is_wanted(probe.scope) {
+            if self.runs(probe, node) {
                 results.extend(probe.result(node, tracker.outcome_at(now)));
             }
         }
-        acknowledged::apply(&state.acknowledged, &mut results);
+        acknowledged::apply(
+            &state.acknowledged,
+            results.iter_mut().flat_map(|result| &mut result.problems),
+        );
+        state.causes.explain(&mut results, now);
+
+        results.retain(|result| {
+            PROBES
+                .iter()
+                .any(|it| it.name == result.probe && is_wanted(it))
+        });
         results
     }
 
     fn publish(&self, node: &ProbedNode) -> Result<()> {
         let acknowledged = self.lock().acknowledged.clone();
+        let view = self.results(node, |probe| probe.schedule == Schedule::OnEveryNode);
+        let mut results = self.results(node, |probe| probe.schedule != Schedule::OnEveryNode);
+        results.retain(|result| result.promise != Promise::Cluster || !result.problems.is_empty());
         Reading::now(HealthReading {
-            results: self.results(node, |scope| node.probes(scope)),
+            results,
+            view: view
+                .into_iter()
+                .flat_map(|result| result.problems)
+                .collect(),
             covers_site: node.is_master,
             acknowledged,
         })
@@ -169,13 +210,14 @@ impl HealthMonitor {
             && peers::all_or_warn(&self.root)
                 .iter()
                 .any(|peer| peer.in_maintenance && peer.name == node.identity.name);
-        if is_in_maintenance || site_maintenance::is_active(&self.root) {
+        if is_in_maintenance {
             return Ok(());
         }
 
         let runner = quiet_runner();
         let system = System::new(self.root.clone(), &runner);
-        let results = self.results(node, |of| of == scope);
+        let mut results = self.results(node, |probe| probe.scope == scope);
+        causes::hold_back_alerts(&mut results, site_maintenance::is_active(&self.root));
         mailer.send_changes(&system, &node.site, &results, clock::monotonic())
     }
 }

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::Result;
-use cias_status_page::promises::{Problem, PromiseState};
+use cias_status_page::problem::OVERDUE_AGE;
+use cias_status_page::promises::{Problem, Promise, PromiseState};
 
 use super::probes::{Outcome, Probe};
 
@@ -12,17 +13,29 @@ use super::probes::{Outcome, Probe};
 pub(super) const PROBE_DEADLINE: Duration = Duration::from_secs(25);
 
 /// How long a problem must be seen before it counts, as takeovers and restarts cause brief ones.
-const CONFIRMATION_TIME: Duration = Duration::from_secs(20);
+pub(super) const CONFIRMATION_TIME: Duration = Duration::from_secs(20);
 
 /// A probe that has never been ok gets this long after the start of the collector, and after the
 /// node's last step.
 const STARTUP_TIME: Duration = Duration::from_mins(2);
 
+/// The longest pause of a probe of the cluster while its problem is too new to count, and afterwards.
+const PAUSE_WHILE_PENDING: Duration = Duration::from_secs(10);
+const PAUSE_WHILE_WRONG: Duration = Duration::from_secs(20);
+
+/// Since when a problem is seen.
+#[derive(Clone, Copy)]
+struct Sighting {
+    first: Duration,
+    /// `None` while the probe itself calls the problem pending.
+    as_fault: Option<Duration>,
+}
+
 pub(super) struct ProbeTracker {
     probe: &'static Probe,
     outcome: Outcome,
     /// When each problem of the outcome was first seen, by id.
-    first_seen: BTreeMap<String, Duration>,
+    first_seen: BTreeMap<String, Sighting>,
     running_since: Option<Duration>,
     /// `None` once the probe has been ok, or has had its time.
     starting_until: Option<Duration>,
@@ -58,7 +71,8 @@ impl ProbeTracker {
 
     pub(super) fn end_run(&mut self, outcome: Result<Outcome>, now: Duration) {
         let started_at = self.running_since.take().unwrap_or(now);
-        let is_certain = self.probe.is_certain && outcome.is_ok();
+        let is_certain = self.probe.confirmation_time.is_zero() && outcome.is_ok();
+        let confirmation_time = self.probe.confirmation_time.max(CONFIRMATION_TIME);
         self.outcome =
             outcome.unwrap_or_else(|error| Some(vec![self.probe.failure(&format!("{error:#}"))]));
 
@@ -67,29 +81,58 @@ impl ProbeTracker {
 
         let seen_before = std::mem::take(&mut self.first_seen);
         for problem in self.outcome.iter_mut().flatten() {
-            if problem.state == PromiseState::Pending {
-                continue;
-            }
-            let since = seen_before.get(&problem.id).copied().unwrap_or(started_at);
-            self.first_seen.insert(problem.id.clone(), since);
+            let before = seen_before.get(&problem.id);
+            let first = before.map_or(started_at, |it| it.first);
+            let as_fault = (problem.state != PromiseState::Pending)
+                .then(|| before.and_then(|it| it.as_fault).unwrap_or(started_at));
+            self.first_seen
+                .insert(problem.id.clone(), Sighting { first, as_fault });
+            problem.age_seconds = now.saturating_sub(first).as_secs();
 
-            let is_confirmed = self.starting_until.is_none() && now >= since + CONFIRMATION_TIME;
+            let is_confirmed = self.starting_until.is_none()
+                && as_fault.is_some_and(|since| now >= since + confirmation_time);
             if !is_certain && !is_confirmed {
                 problem.state = PromiseState::Pending;
+            }
+            if problem.state == PromiseState::Pending
+                && problem.is_overdue()
+                && problem.caused_by.is_none()
+            {
+                let hours = OVERDUE_AGE.as_secs() / 3600;
+                problem.state = PromiseState::Warning;
+                problem.message = format!(
+                    "{}; this has been so for over {hours} hours",
+                    problem.message
+                );
             }
         }
     }
 
+    /// The pause after a run that took `run_time`. A probe of the cluster runs seldom, but follows a problem
+    /// closely, unless that is costly.
+    pub(super) fn pause(&self, run_time: Duration) -> Duration {
+        let interval = self.probe.interval;
+        let mildest = self.outcome.iter().flatten().map(|it| it.state).min();
+        let longest = match mildest.filter(|_| self.probe.promise == Promise::Cluster) {
+            None => return interval,
+            Some(PromiseState::Pending) => PAUSE_WHILE_PENDING,
+            Some(_) => PAUSE_WHILE_WRONG,
+        };
+        (run_time * 10).clamp(interval.min(longest), interval * 3)
+    }
+
     pub(super) fn outcome_at(&self, now: Duration) -> Outcome {
-        let deadline = self.running_since.map(|since| since + PROBE_DEADLINE);
+        let time_limit = PROBE_DEADLINE.max(self.probe.confirmation_time);
+        let deadline = self.running_since.map(|since| since + time_limit);
         if deadline.is_none_or(|deadline| now < deadline) {
             return self.outcome.clone();
         }
 
-        let seconds = PROBE_DEADLINE.as_secs();
+        let seconds = time_limit.as_secs();
         let mut hang = self
             .probe
             .failure(&format!("it hangs for more than {seconds} s"));
+        hang.age_seconds = seconds;
         if self.starting_until.is_some_and(|end| now < end) {
             hang.state = PromiseState::Pending;
         }
@@ -138,6 +181,35 @@ mod tests {
     fn a_problem_is_never_ok_and_counts_once_it_lasts() {
         assert_eq!(states("votes", "owwowwwo"), "oppoppwo");
         assert_eq!(states("space", "wo"), "wo");
+    }
+
+    #[test]
+    fn what_is_pending_for_twelve_hours_is_a_warning_unless_it_has_a_cause() {
+        let mut tracker = ProbeTracker::new(&PROBES[0], Duration::ZERO);
+        let mut states_at = |hours, count| {
+            let pending = |id| Problem::new(PromiseState::Pending, id, "");
+            let problems = [
+                pending("maintenance:b"),
+                pending("votes").with_cause("maintenance"),
+            ];
+            let now = Duration::from_hours(hours);
+            tracker.end_run(Ok(Some(problems[..count].to_vec())), now);
+            let outcome = tracker.outcome_at(now).unwrap();
+            outcome
+                .iter()
+                .map(|it| &it.state.as_str()[..1])
+                .collect::<String>()
+        };
+
+        for (hours, wanted) in [(1, "pp"), (12, "pp"), (13, "wp"), (14, ""), (15, "pp")] {
+            assert_eq!(states_at(hours, wanted.len()), wanted, "{hours}");
+        }
+    }
+
+    #[test]
+    fn no_two_probes_share_a_name() {
+        let names: std::collections::BTreeSet<_> = PROBES.iter().map(|it| it.name).collect();
+        assert_eq!(names.len(), PROBES.len());
     }
 
     #[test]

@@ -86,7 +86,7 @@ pub(super) const FIRST: &[Fault] = &[
     },
     Fault {
         id: "copies",
-        text: "chunks have too few copies",
+        text: "too few copies",
         server: 0,
         cause: ": >/mnt/mfs/four && mfscreatesclass -M /mnt/mfs -K '*,*,*,*' 4CP && mfssetsclass 4CP /mnt/mfs/four && echo more >>/mnt/mfs/four",
         repair: "mfssetsclass 2CP /mnt/mfs/four",

@@ -346,15 +346,10 @@ pub(crate) fn one_left(rack: &mut Rack) -> Result<()> {
         "cias watch nodes && cias watch nodes --later 30",
         &["several nodes were unreachable at once"],
     )?;
+    wait_for_finding(rack, 2, "silent")?;
     rack.run_and_show(
         2,
-        &format!(
-            "echo {} | {}",
-            NODE_NAMES[0],
-            wait_for_finding(rack, 2, "silent")?
-                .remedy
-                .unwrap_or_default()
-        ),
+        &format!("echo {0} | cias remove {0}", NODE_NAMES[0]),
         &[],
     )?;
     rack.run_and_show(

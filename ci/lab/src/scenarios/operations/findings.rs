@@ -134,7 +134,7 @@ pub(crate) struct Finding {
     pub(crate) node: String,
     found: String,
     #[serde(rename = "cure")]
-    pub(crate) remedy: Option<String>,
+    remedy: Option<String>,
 }
 
 fn run_doctor(rack: &Rack, doctor_server: usize) -> Result<Vec<Finding>> {
@@ -219,9 +219,7 @@ pub(crate) fn every_finding(rack: &mut Rack) -> Result<()> {
     }
     rack.wait_until_healthy(3)?;
 
-    rack.servers[0].run(
-        "printf '# no end' >>/etc/pve/vzdump.cron; for look in 1 2 3; do cias watch health; done",
-    )?;
+    rack.servers[0].run("printf '# no end' >>/etc/pve/vzdump.cron")?;
     rack.wait_for_mail(&["NO BACKUP RUNS", "cias doctor --fix"])?;
 
     // The agent must not restart corosync or pmxcfs before the doctor has found it.
@@ -298,18 +296,23 @@ fn find_faults_of_pve9(rack: &Rack) -> Result<()> {
     rack.expect_no_reset(|| repair_each(rack, PVE9_FAULTS))?;
     rack.servers[0].run("grep ' -p vrrp' /etc/pve/firewall/cluster.fw")?;
 
-    let set_version = |version: &str| {
-        rack.servers[2].run(&format!(
+    let set_version = |index: usize, version: &str| {
+        rack.servers[index].run(&format!(
             "sed -i '/^Package: pve-manager$/,/^$/s/^Version: .*/Version: {version}/' /var/lib/dpkg/status"
         ))
     };
-    set_version("10.0.1")?;
+    set_version(2, "10.0.1")?;
     wait_for_finding(rack, 0, "release")?;
 
-    // What `apt upgrade` and `apt-mark hold` do within 9.x is no fault.
-    set_version("9.99.1")?;
+    // What `apt upgrade` and `apt-mark hold` do within 9.x is no fault, once all nodes have it.
+    set_version(2, "9.99.1")?;
     rack.servers[2]
         .run("dpkg-query -Wf '${Package} hold\\n' '*moosefs*' | dpkg --set-selections")?;
     rack.wait_on(2, "cias run && cias status | grep '9.99.1 is newer than'")?;
-    rack.wait_on(2, "mfsmetalogger stop; cias run && pgrep -x mfsmetalogger")
+    rack.wait_on(2, "mfsmetalogger stop; cias run && pgrep -x mfsmetalogger")?;
+
+    rack.wait_on(0, "grep 'different versions.*9.99.1 on.*--acknowledge pve-versions' <<<$(cias doctor --patient)")?;
+    set_version(0, "9.99.1")?;
+    set_version(1, "9.99.1")?;
+    Ok(())
 }

@@ -41,6 +41,12 @@ pub(crate) fn one_node(rack: &mut Rack) -> Result<()> {
     rack.reinstall(0, &["system"])?;
     rack.wait_on(0, NAMES_THE_COMMAND)?;
     rack.wait_on(0, "cias doctor >/root/said; grep 'cias recover' /root/said && ! grep 'server does not answer' /root/said")?;
+    let page = format!(
+        "{} http://127.0.0.1:{}/",
+        rack.shell().print_url,
+        crate::rack::STATUS_PAGE_PORT
+    );
+    rack.wait_on(0, &format!("{page} >/root/said; grep 'waits for a recovery' /root/said && grep '<code>cias recover' /root/said"))?;
     check_that_plans_and_refusals_touch_nothing(rack)?;
 
     let old_bundles = server.run("sha256sum /data/disk1/cias-recovery/*/bundle*")?;

@@ -112,7 +112,10 @@ fn report_damage(rack: &Rack) -> Result<()> {
     master.run("cias watch health")?;
     rack.wait_for_mail(&[finding])?;
     let again = master.run("cias watch health")?;
-    ensure!(!again.contains(finding), "the damage was mailed twice");
+    ensure!(
+        !again.contains(finding),
+        "the watcher took the damage for new"
+    );
 
     // The repair needs this copy, which the watcher must have kept.
     rack.servers[0].run(&with_copies("rm $decayed"))?;

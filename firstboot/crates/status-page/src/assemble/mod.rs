@@ -60,13 +60,13 @@ impl Inputs {
         let nodes = nodes::list(&self, &election, &guests);
         let sources = self.sources();
         let results = SiteResults::gather(&self, &nodes);
-        let findings = findings::list(&self, &election, &nodes, &results);
+        let findings = findings::list(&self, &nodes, &results);
         let promises = Promise::ALL.map(|promise| results.status_of(promise));
 
         Snapshot {
             schema: SNAPSHOT_SCHEMA,
             time,
-            health: findings::health(&findings, &nodes, &sources, &promises),
+            health: findings::health(&findings, &nodes, &sources, &promises, &results),
             promises: promises.into(),
             cluster: self.settings.cluster,
             served_by: self.own_name,

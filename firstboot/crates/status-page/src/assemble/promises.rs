@@ -1,6 +1,10 @@
-//! The state of each promise in the whole site. It is ok only with a fresh ok from every node.
+//! The state of each promise in the whole site. It is ok only with a fresh ok from every node that
+//! is reachable. The loss of a node counts once, against the redundancy.
+
+use std::collections::BTreeSet;
 
 use super::{Inputs, fresh_value_of};
+use crate::problem::{FindingKind, NO_MASTER_PROBLEM, UNREACHABLE_PROBLEM};
 use crate::promises::{COPIES_PROBLEM, HealthReading, Problem, Promise, PromiseState, problems_in};
 use crate::snapshot::{Finding, Node, NodeState, PromiseStatus};
 
@@ -11,21 +15,27 @@ const MASTERS_PROMISES: [Promise; 2] = [Promise::Redundancy, Promise::Gateway];
 pub(super) struct SiteResults<'a> {
     fresh: Vec<(&'a str, &'a HealthReading)>,
     missing: Vec<&'a Node>,
+    /// What the node that serves the page sees of the others.
+    view: &'a [Problem],
+    has_lost_node: bool,
 }
 
 impl<'a> SiteResults<'a> {
     pub(super) fn gather(inputs: &'a Inputs, nodes: &'a [Node]) -> Self {
+        let health_of =
+            |name: &str| fresh_value_of(inputs.reports.nodes.get(name)?.health.as_ref());
         let mut results = Self {
             fresh: Vec::new(),
             missing: Vec::new(),
+            view: health_of(&inputs.own_name).map_or(&[], |own| &own.view),
+            has_lost_node: nodes.iter().any(|it| it.state == NodeState::Unreachable),
         };
         for node in nodes {
             let is_excused = node.state == NodeState::Maintenance && !node.is_master;
-            if !node.is_member || is_excused {
+            if !node.is_member || is_excused || node.state == NodeState::Unreachable {
                 continue;
             }
-            let report = inputs.reports.nodes.get(&node.name);
-            match fresh_value_of(report.and_then(|report| report.health.as_ref())) {
+            match health_of(&node.name) {
                 Some(health) => results.fresh.push((&node.name, health)),
                 None => results.missing.push(node),
             }
@@ -33,32 +43,72 @@ impl<'a> SiteResults<'a> {
         results
     }
 
-    pub(super) fn covers_site(&self) -> bool {
+    fn covers_site(&self) -> bool {
         self.fresh.iter().any(|(_, health)| health.covers_site)
     }
 
-    pub(super) fn covers_node(&self, name: &str) -> bool {
-        self.fresh.iter().any(|(node, _)| *node == name)
-    }
-
     fn problems(&self) -> impl Iterator<Item = (&str, Promise, &Problem)> {
-        self.fresh.iter().flat_map(|(node, health)| {
+        let reported = self.fresh.iter().flat_map(|(node, health)| {
             let problems = problems_in(&health.results).into_iter();
             problems.map(|(promise, problem)| (*node, promise, problem))
-        })
+        });
+        reported.chain(
+            self.view
+                .iter()
+                .map(|it| (it.node.as_str(), Promise::Cluster, it)),
+        )
     }
 
-    pub(super) fn findings(&self) -> Vec<Finding> {
+    pub(super) fn has_failure(&self, name: &str) -> bool {
         self.problems()
-            .filter(|(_, _, problem)| problem.state.needs_attention())
-            .map(|(node, promise, problem)| Finding {
-                level: problem.state.level(),
-                kind: finding_kind(promise, problem).to_owned(),
-                node: node.to_owned(),
-                message: problem.message.clone(),
-                command: problem.command.clone(),
-            })
-            .collect()
+            .any(|(_, _, it)| it.name() == name && it.state == PromiseState::Failed)
+    }
+
+    pub(super) fn is_cluster_pending(&self) -> bool {
+        self.problems()
+            .any(|(_, of, it)| of == Promise::Cluster && it.state == PromiseState::Pending)
+    }
+
+    /// Causes come before their effects.
+    pub(super) fn findings(&self) -> Vec<Finding> {
+        let mut problems: Vec<_> = self
+            .problems()
+            .filter(|(_, _, it)| it.state.needs_attention())
+            .collect();
+        problems.sort_by_key(|(_, _, it)| {
+            (
+                it.name() != UNREACHABLE_PROBLEM,
+                it.caused_by.is_some(),
+                it.kind,
+            )
+        });
+
+        let mut shown = BTreeSet::new();
+        let mut findings = Vec::new();
+        for (reporter, promise, problem) in problems {
+            // Each node reports that it lacks a Master.
+            let key = match problem.name() {
+                NO_MASTER_PROBLEM => NO_MASTER_PROBLEM,
+                _ => &problem.id,
+            };
+            let node = if problem.node.is_empty() {
+                reporter
+            } else {
+                &problem.node
+            };
+            let is_new = shown.insert(key);
+            if is_new {
+                findings.push(Finding {
+                    id: Some(problem.id.clone()),
+                    level: problem.state.level(),
+                    kind: finding_kind(promise, problem),
+                    node: node.to_owned(),
+                    message: problem.message.clone(),
+                    command: problem.command.clone(),
+                });
+            }
+        }
+        findings
     }
 
     pub(super) fn status_of(&self, promise: Promise) -> PromiseStatus {
@@ -81,8 +131,16 @@ impl<'a> SiteResults<'a> {
                 notes.push(format!("{} reports no results", node.name));
             }
         } else if !self.covers_site() {
-            state = state.max(PromiseState::Unknown);
+            state = state.max(if self.has_lost_node {
+                PromiseState::Pending
+            } else {
+                PromiseState::Unknown
+            });
             notes.push("no Master reports results".to_owned());
+        }
+        if promise == Promise::Redundancy && self.has_lost_node {
+            state = state.max(PromiseState::Warning);
+            notes.insert(0, "a node is lost already".to_owned());
         }
 
         PromiseStatus {
@@ -96,12 +154,18 @@ impl<'a> SiteResults<'a> {
 }
 
 /// Problems that release 0.2.0 reported keep their kinds.
-fn finding_kind(promise: Promise, problem: &Problem) -> &'static str {
-    match promise {
+fn finding_kind(promise: Promise, problem: &Problem) -> String {
+    let kind = match promise {
+        Promise::Cluster => match problem.kind {
+            FindingKind::Silent => UNREACHABLE_PROBLEM,
+            FindingKind::Promise => problem.name(),
+            kind => return kind.name(),
+        },
         Promise::Writes => "mount",
         Promise::Space if problem.state == PromiseState::Failed => "disk-full",
         Promise::Disks | Promise::Space => "disk",
         _ if problem.id == COPIES_PROBLEM => "chunks",
         _ => promise.as_str(),
-    }
+    };
+    kind.to_owned()
 }

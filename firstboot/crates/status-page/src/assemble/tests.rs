@@ -1,8 +1,11 @@
+use cias_host::testing::Tree;
+
 use super::*;
-use crate::peers::ReportedNode;
-use crate::promises::{HealthReading, Problem, PromiseState};
-use crate::readings::{DisksReading, DoctorReading, ServerProgress, monotonic_ms};
-use crate::snapshot::{Disk, DiskState, Finding, Level, NodeState, Setup, Storage};
+use crate::peers::NodeReport;
+use crate::problem::FindingKind;
+use crate::promises::{HealthReading, ProbeResult, Problem, PromiseState};
+use crate::readings::{DoctorReading, READINGS_DIR, ServerProgress, monotonic_ms};
+use crate::snapshot::{Finding, Level, NodeState, Setup};
 use crate::testing::healthy_cluster;
 
 fn election_of(inputs: &mut Inputs) -> &mut ElectionReading {
@@ -19,6 +22,7 @@ fn kinds(snapshot: &Snapshot) -> Vec<&str> {
 
 fn doctors_finding(level: Level, kind: &str) -> Finding {
     Finding {
+        id: None,
         level,
         kind: kind.to_owned(),
         node: "node-1".to_owned(),
@@ -46,8 +50,8 @@ fn the_election_reports_a_dead_master_before_proxmox_ve_does() {
 
     let snapshot = inputs.into_snapshot(0);
 
-    assert_eq!(snapshot.health.summary, "3 problems need attention");
-    assert_eq!(kinds(&snapshot), ["no-master", "unreachable", "frozen"]);
+    assert_eq!(snapshot.health.summary, "node-1 is unreachable");
+    assert_eq!(snapshot.health.level, Level::Error);
     assert_eq!(snapshot.nodes[1].state, NodeState::Unreachable);
     assert_eq!(snapshot.guests[1].state, GuestState::Unknown);
     assert_eq!(snapshot.guests[2].state, GuestState::Frozen);
@@ -120,23 +124,59 @@ fn the_page_does_not_advise_removing_a_server_that_is_joining_or_has_joined() {
 }
 
 #[test]
-fn a_warning_of_the_doctor_does_not_hide_lost_chunks() {
-    let mut inputs = healthy_cluster(3, 0);
-    let warning = doctors_finding(Level::Warning, "chunks");
-    inputs.reports.doctor = Some(Reading::now(DoctorReading(vec![warning])));
-    inputs.reports.storage = Some(Reading::now(Storage {
-        undergoal_chunks: 5,
-        missing_chunks: 1,
-        ..Storage::default()
-    }));
+fn a_dead_node_is_the_headline_and_the_first_finding_and_leaves_no_promise_unknown() {
+    for (dead, serving) in [(1, "node-0"), (0, "node-1")] {
+        let name = format!("node-{dead}");
+        let mut inputs = healthy_cluster(3, 0);
+        serving.clone_into(&mut inputs.own_name);
+        election_of(&mut inputs).nodes[dead].is_reachable = false;
+        inputs.reports.nodes.remove(&name);
+        let of_old_master = doctors_finding(Level::Error, "unreachable");
+        inputs.reports.doctor = Some(Reading::now(DoctorReading(vec![of_old_master])));
+        health_of(&mut inputs, serving).as_mut().unwrap().value.view = vec![
+            Problem::of_kind(FindingKind::NoQuorum, "no-quorum", ""),
+            Problem::of_kind(FindingKind::Silent, format!("unreachable:{name}"), ""),
+        ];
 
+        let snapshot = inputs.into_snapshot(0);
+
+        assert_eq!(snapshot.health.summary, format!("{name} is unreachable"));
+        assert_eq!(kinds(&snapshot), ["unreachable", "no-quorum"]);
+        assert!(
+            snapshot
+                .promises
+                .iter()
+                .all(|it| it.state != PromiseState::Unknown)
+        );
+        assert_eq!(snapshot.promises[3].state, PromiseState::Warning);
+    }
+}
+
+#[test]
+fn a_problem_of_the_cluster_travels_in_words_that_release_0_3_knows() {
+    let tree = Tree::from_text(&format!("{READINGS_DIR}/\n"));
+    let mut inputs = healthy_cluster(2, 0);
+    let sender = inputs.reports.nodes.remove("node-1").unwrap();
+    let mut health = sender.health.unwrap();
+    health.value.results.push(ProbeResult {
+        promise: Promise::Cluster,
+        probe: "recovery".to_owned(),
+        problems: vec![
+            Problem::of_kind(FindingKind::Mount, "recovery@node-1", "")
+                .with_state(PromiseState::Failed),
+        ],
+    });
+    health.publish(&tree.root()).unwrap();
+    sender.node.publish(&tree.root()).unwrap();
+
+    let sent = serde_json::to_string(&NodeReport::of_this_node(&tree.root())).unwrap();
+    inputs.reports.add(serde_json::from_str(&sent).unwrap());
     let snapshot = inputs.into_snapshot(0);
 
-    assert_eq!(snapshot.health.level, Level::Error);
-    assert_eq!(
-        snapshot.findings[0].message,
-        "MooseFS has no copy of 1 chunk"
-    );
+    assert!(!sent.contains(r#""promise":"cluster""#), "{sent}");
+    assert_eq!(kinds(&snapshot), ["mount"]);
+    assert_eq!(snapshot.health.summary, "The site waits for a recovery");
+    assert_eq!(snapshot.promises[3].state, PromiseState::Ok);
 }
 
 #[test]
@@ -145,31 +185,6 @@ fn a_node_that_has_never_read_its_cluster_does_not_call_it_fine() {
     inputs.cluster = None;
 
     assert_eq!(inputs.into_snapshot(0).health.level, Level::Busy);
-}
-
-#[test]
-fn a_broken_disk_is_a_finding_before_the_doctor_has_seen_it() {
-    let mut inputs = healthy_cluster(2, 0);
-    let disk = Disk {
-        mount_point: "/mnt/disk1".to_owned(),
-        state: DiskState::ReadOnly,
-        size_bytes: 2,
-        free_bytes: 1,
-    };
-    let mut node = NodeReading::default();
-    node.progress.name = "node-1".to_owned();
-    let report = ReportedNode {
-        node: Reading::now(node),
-        health: None,
-        disks: Some(Reading::now(DisksReading(vec![disk]))),
-    };
-    inputs.reports.nodes.insert("node-1".to_owned(), report);
-
-    let snapshot = inputs.into_snapshot(0);
-
-    assert_eq!(kinds(&snapshot), ["disk"]);
-    assert_eq!(snapshot.findings[0].node, "node-1");
-    assert_eq!(snapshot.findings[0].message, "/mnt/disk1 is read-only");
 }
 
 #[test]

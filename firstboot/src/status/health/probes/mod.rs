@@ -1,17 +1,33 @@
-//! The table of all probes.
+//! The table of all probes. docs/dev/health.md says how to add one.
 
 mod alarms;
 mod backups;
 mod calendar;
 mod certificates;
+pub(crate) mod comparison;
+pub(crate) mod configuration;
+pub(crate) mod damage;
 mod disks;
+pub(crate) mod drive_cache;
+pub(crate) mod frozen;
 mod gateway;
 mod guests;
+mod hooks;
+mod host;
+mod lan;
+pub(crate) mod members;
 mod memory;
+mod mixed_bond;
+mod moosefs_version;
 mod networks;
+mod platform;
 mod qdevice;
-pub(crate) mod redundancy;
+mod recovery;
+mod redundancy;
 mod space;
+pub(crate) mod storage;
+mod storage_access;
+pub(crate) mod unfinished;
 mod write;
 
 use std::sync::Arc;
@@ -20,11 +36,16 @@ use std::time::Duration;
 use anyhow::Result;
 use cias_host::system::{Sysroot, System};
 use cias_site::{NodeIdentity, Site};
+use cias_status_page::problem::{
+    FindingKind, NO_MASTER_PROBLEM, NO_QUORUM_PROBLEM, RECOVERY_PROBLEM,
+};
 use cias_status_page::promises::Promise::{
-    self, Alarms, Backups, Certificates, Disks, Gateway, Redundancy, Space, Writes,
+    self, Alarms, Backups, Certificates, Cluster, Disks, Gateway, Redundancy, Space, Writes,
 };
 use cias_status_page::promises::{COPIES_PROBLEM, ProbeResult, Problem, PromiseState};
+use serde::{Deserialize, Serialize};
 
+use super::tracker::CONFIRMATION_TIME;
 use crate::services::moosefs::chunks::MetadataClient;
 use crate::services::moosefs::{detect, diskless};
 use crate::services::recovery::hold;
@@ -33,9 +54,10 @@ use crate::state::role::MasterRole;
 use crate::status::{NodeStatus, OverallState};
 
 pub(crate) const WRITE_PROBE: &str = "write";
+pub(super) const MULTICAST_PROBE: &str = "multicast";
 
 #[rustfmt::skip]
-pub(crate) static PROBES: [Probe; 20] = [
+pub(crate) static PROBES: &[Probe] = &[
     Probe::new(Writes, WRITE_PROBE, 15, stateful::<write::SyncedWrite>),
     Probe::new(Writes, "waiting-guests", 5, stateful::<guests::WaitingGuests>),
     Probe::new(Writes, "lost-mounts", 20, || Box::new(guests::check_lost_mounts)).certain(),
@@ -56,7 +78,55 @@ pub(crate) static PROBES: [Probe; 20] = [
     Probe::new(Certificates, "certificates", 15, || Box::new(certificates::check_node)).certain(),
     Probe::new(Certificates, "site-certificates", 20, stateful::<certificates::SiteCertificates>).of_site(),
     Probe::new(Alarms, "alarms", 10, stateful::<alarms::Queues>),
+
+    Probe::new(Cluster, "members", 4, || members::with_grace(members::check_reachable)).of_view().certain(),
+    Probe::new(Cluster, NO_QUORUM_PROBLEM, 5, || members::with_grace(members::check_quorum)).of_view().certain(),
+    Probe::new(Cluster, NO_MASTER_PROBLEM, 5, || members::with_grace(members::check_master)).compared().certain(),
+    Probe::new(Cluster, "witness", 10, || Box::new(members::check_witness)).of_site(),
+    Probe::new(Cluster, "frozen", 5, || Box::new(frozen::check_frozen_guests)).instant(),
+    Probe::new(Cluster, RECOVERY_PROBLEM, 20, || Box::new(recovery::check_hold)).instant(),
+    Probe::new(Cluster, unfinished::MAINTENANCE_PROBLEM, 5, || Box::new(unfinished::check_maintenance)).of_site(),
+    Probe::new(Cluster, unfinished::SITE_MAINTENANCE_PROBLEM, 5, || Box::new(unfinished::check_site_maintenance)).of_site().instant(),
+    Probe::routine(comparison::COMPARISON_PROBE, 5, stateful::<comparison::Comparison>).of_site().compared(),
+    Probe::routine("metadata-server", 20, || Box::new(storage::check_chunks)).of_site().confirmed_after(20),
+    Probe::routine("stranger", 300, || Box::new(host::check_address_conflicts)),
+    Probe::routine("host-name", 60, || Box::new(host::check_host_name)),
+    Probe::routine("vlan", 60, || Box::new(lan::check_guest_vlans)),
+    Probe::routine("mtu", 60, || Box::new(lan::check_mtu)),
+    Probe::routine("bundle", 60, || Box::new(recovery::check_bundles)),
+    Probe::routine("release", 300, || Box::new(platform::check_release)),
+    Probe::routine("service", 60, || Box::new(platform::check_failed_services)),
+    Probe::routine("bond-mode", 60, || Box::new(platform::check_bond)),
+    Probe::routine("mixed-bond", 300, || Box::new(mixed_bond::check_mixed_bond)),
+    Probe::routine("packages", 60, || Box::new(storage::check_packages)),
+    Probe::routine("moosefs-version", 300, || Box::new(moosefs_version::check_version)).confirmed_after(300),
+    Probe::routine("barriers", 300, || Box::new(storage::check_barriers)),
+    Probe::routine("disk-driver", 300, || Box::new(storage::check_drivers)),
+    Probe::routine("mount", 60, || Box::new(storage::check_nas_mounts)),
+    Probe::routine("old-mount", 300, || Box::new(storage::check_old_mount)).confirmed_after(300),
+    Probe::routine("metalogger", 60, || Box::new(storage::check_metalogger)),
+    Probe::routine("rival-chunks", 60, || Box::new(storage::check_kept_out_chunkserver)),
+    Probe::routine("firewall", 60, || Box::new(platform::check_firewall)).with_quorum(),
+    Probe::routine("cluster-conf", 60, || Box::new(configuration::check_cluster_conf)).with_quorum(),
+    Probe::routine("half-joined", 60, || Box::new(configuration::check_half_joined)).of_site().with_quorum().confirmed_after(600),
+    Probe::routine("migration-network", 300, || Box::new(lan::check_migration_network)).with_quorum(),
+    Probe::routine("ha-disarmed", 60, || Box::new(configuration::check_ha_is_armed)).with_quorum(),
+    Probe::routine("ha-error", 60, || Box::new(configuration::check_ha_resources)).with_quorum(),
+    Probe::routine("credentials", 300, || Box::new(configuration::check_credentials)).with_quorum(),
+    Probe::routine("cron", 30, || Box::new(configuration::check_backup_schedule)).with_quorum(),
+    Probe::routine("lock", 300, || Box::new(configuration::check_stale_locks)).with_quorum(),
+    Probe::routine("update", 60, || Box::new(unfinished::check_update)).of_site().with_quorum(),
+    Probe::routine("drive-cache", 300, || Box::new(drive_cache::check_drive_cache)).with_quorum(),
+    Probe::routine("set-aside", 300, || Box::new(unfinished::check_set_aside_disks)).with_quorum(),
+    Probe::routine("hook", 60, || Box::new(hooks::check)).with_quorum(),
+    Probe::on_request("setup", || Box::new(host::check_setup)),
+    Probe::on_request("moosefs-mount", || Box::new(storage::check_moosefs_mount)),
+    Probe::on_request(MULTICAST_PROBE, || Box::new(host::check_multicast)),
 ];
+
+/// Only the node on which `cias doctor` is typed runs this probe.
+pub(crate) static STORAGE_ACCESS_PROBE: Probe =
+    Probe::on_request("open-storage", || Box::new(storage_access::check)).of_site();
 
 /// The problems that a run has found; `None` if the site has nothing for the probe to check.
 pub(crate) type Outcome = Option<Vec<Problem>>;
@@ -84,16 +154,70 @@ pub(super) enum Scope {
     Site,
 }
 
+/// Where the monitor runs a probe.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Schedule {
+    InScope,
+    /// Not under `--root`, because the probe may use the machine's network and daemons.
+    OnRealMachine,
+    /// Each node runs this probe of the site for its own page.
+    OnEveryNode,
+    Never,
+}
+
+/// What a node's report to the doctor has of a probe.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum InReport {
+    AsTracked,
+    /// One quick run tells all. It happens on every node, whatever the scope.
+    RunAgain,
+    /// The doctor's comparison of the reports finds the problem, with a better remedy.
+    Nothing,
+}
+
+/// How long a probe waits for what does not answer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Pace {
+    /// The administrator wants the answer in five seconds.
+    Quick,
+    /// A fix or a mail follows, so a busy node must not be taken for a broken one.
+    Patient,
+}
+
+impl Pace {
+    fn scale(self, milliseconds: u64) -> Duration {
+        Duration::from_millis(milliseconds) * if self == Self::Quick { 1 } else { 5 }
+    }
+
+    /// For a file system or a server.
+    pub(crate) fn response_timeout(self) -> Duration {
+        self.scale(2000)
+    }
+
+    /// For all checks of a node.
+    pub(super) fn checks_timeout(self) -> Duration {
+        self.scale(2600)
+    }
+
+    /// For another node's report.
+    pub(crate) fn report_timeout(self) -> Duration {
+        self.scale(4500)
+    }
+}
+
 pub(crate) struct Probe {
-    promise: Promise,
+    pub(super) promise: Promise,
     /// Also the id of the problem that the probe cannot tell.
     pub(crate) name: &'static str,
     pub(super) interval: Duration,
     pub(super) scope: Scope,
-    /// What the probe finds does not pass by itself, so it counts at once.
-    pub(super) is_certain: bool,
-    /// One quick run tells all, so the doctor runs the probe itself.
-    pub(crate) is_instant: bool,
+    pub(super) schedule: Schedule,
+    pub(super) in_report: InReport,
+    /// How long a problem must be seen before it counts.
+    pub(super) confirmation_time: Duration,
+    /// The probe reads `/etc/pve`, whose files may be old without quorum.
+    pub(super) needs_quorum: bool,
     pub(crate) create: fn() -> Box<dyn Check>,
 }
 
@@ -109,10 +233,30 @@ impl Probe {
             name,
             interval: Duration::from_secs(interval_seconds),
             scope: Scope::Node,
-            is_certain: false,
-            is_instant: false,
+            confirmation_time: CONFIRMATION_TIME,
+            schedule: Schedule::InScope,
+            in_report: InReport::AsTracked,
+            needs_quorum: false,
             create,
         }
+    }
+
+    /// A probe of something that operations disturb for a while, and that is seldom wrong otherwise.
+    const fn routine(
+        name: &'static str,
+        interval_seconds: u64,
+        create: fn() -> Box<dyn Check>,
+    ) -> Self {
+        let mut probe = Self::new(Cluster, name, interval_seconds, create);
+        probe.schedule = Schedule::OnRealMachine;
+        probe.instant().confirmed_after(60)
+    }
+
+    /// A probe that only the doctor runs.
+    const fn on_request(name: &'static str, create: fn() -> Box<dyn Check>) -> Self {
+        let mut probe = Self::new(Cluster, name, 0, create);
+        probe.schedule = Schedule::Never;
+        probe.instant()
     }
 
     const fn of_site(mut self) -> Self {
@@ -120,13 +264,33 @@ impl Probe {
         self
     }
 
-    const fn certain(mut self) -> Self {
-        self.is_certain = true;
+    const fn of_view(mut self) -> Self {
+        self.schedule = Schedule::OnEveryNode;
+        self.of_site().compared()
+    }
+
+    const fn compared(mut self) -> Self {
+        self.in_report = InReport::Nothing;
         self
     }
 
+    const fn with_quorum(mut self) -> Self {
+        self.needs_quorum = true;
+        self
+    }
+
+    const fn confirmed_after(mut self, seconds: u64) -> Self {
+        self.confirmation_time = Duration::from_secs(seconds);
+        self
+    }
+
+    /// What the probe finds does not pass by itself, so it counts at once.
+    const fn certain(self) -> Self {
+        self.confirmed_after(0)
+    }
+
     const fn instant(mut self) -> Self {
-        self.is_instant = true;
+        self.in_report = InReport::RunAgain;
         self.certain()
     }
 
@@ -141,11 +305,16 @@ impl Probe {
 
     /// Makes the ids of the `outcome` unique in the cluster.
     pub(crate) fn result(&self, node: &ProbedNode, outcome: Outcome) -> Option<ProbeResult> {
-        let mut problems = outcome?;
-        if self.scope == Scope::Node {
-            for problem in &mut problems {
-                problem.id = format!("{}@{}", problem.id, node.identity.name);
+        let mut problems = Vec::new();
+        for mut problem in outcome? {
+            if problem.kind == FindingKind::Promise {
+                problem.kind = kind_of(self.promise, &problem);
             }
+            problems.push(match self.scope {
+                _ if !problem.node.is_empty() => problem,
+                Scope::Node => problem.on(&node.identity.name),
+                Scope::Site => problem.reported_by(&node.identity.name),
+            });
         }
         Some(ProbeResult {
             promise: self.promise,
@@ -155,14 +324,27 @@ impl Probe {
     }
 }
 
+/// The kind of a problem that names none. `DiskFull` withholds fixes that write to the system disk.
+fn kind_of(promise: Promise, problem: &Problem) -> FindingKind {
+    match (promise, problem.state) {
+        (Cluster, PromiseState::Unknown) => FindingKind::Slow,
+        (_, PromiseState::Unknown) => FindingKind::Promise,
+        (Space, PromiseState::Failed) if problem.name() == "space" => FindingKind::DiskFull,
+        (Disks | Space, _) => FindingKind::Disk,
+        _ if problem.id == COPIES_PROBLEM => FindingKind::Chunks,
+        _ => FindingKind::Promise,
+    }
+}
+
 /// What every probe knows about this node.
 #[derive(Clone)]
 pub(crate) struct ProbedNode {
-    pub(super) site: Arc<Site>,
-    pub(super) identity: NodeIdentity,
+    pub(crate) site: Arc<Site>,
+    pub(crate) identity: NodeIdentity,
     pub(crate) is_master: bool,
     /// The node's steps have neither ended nor failed.
     pub(crate) is_setting_up: bool,
+    pub(crate) pace: Pace,
 }
 
 impl ProbedNode {
@@ -171,6 +353,7 @@ impl ProbedNode {
         let state = NodeStatus::from_journal(&journal, false).state;
         Ok(Self {
             site,
+            pace: Pace::Patient,
             is_master: MasterRole::of(root, journal.role).is_master(),
             is_setting_up: !matches!(state, OverallState::Done | OverallState::Failed),
             identity: journal
@@ -226,6 +409,11 @@ fn pending(id: impl Into<String>, message: impl Into<String>) -> Problem {
     Problem::new(PromiseState::Pending, id, message)
 }
 
+/// One problem for all `sentences`, if there are any.
+fn joined(kind: FindingKind, id: &str, sentences: &[String]) -> Option<Problem> {
+    (!sentences.is_empty()).then(|| Problem::of_kind(kind, id, sentences.join("; ")))
+}
+
 #[cfg(test)]
 fn example_node() -> ProbedNode {
     ProbedNode {
@@ -237,5 +425,6 @@ fn example_node() -> ProbedNode {
         },
         is_master: true,
         is_setting_up: false,
+        pace: Pace::Patient,
     }
 }

@@ -116,7 +116,7 @@ mod tests {
             site: site("mtu = 9000").into(),
             identity: identity(),
             is_master: false,
-            is_setting_up: false,
+            ..super::super::example_node()
         };
         let problems = |fake: &Pve9Fake| check(&fake.on(tree.root()), &node).unwrap().unwrap();
         assert!(problems(&commands()).is_empty());

@@ -5,8 +5,10 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use cias_host::clock;
 use cias_host::system::{Sysroot, System};
+use cias_status_page::format::count_of;
 use cias_status_page::promises::{COPIES_PROBLEM, Problem};
 
+use super::unfinished::MAINTENANCE_PROBLEM;
 use super::{Check, Outcome, ProbedNode, SharedStorage, pending, warning};
 use crate::cluster::peers::{self, ClusterPeer};
 use crate::master::elector::view::{ElectorView, FailoverReport};
@@ -32,10 +34,13 @@ pub(super) fn members_in_service(root: &Sysroot) -> Result<Option<Vec<ClusterPee
 }
 
 pub(super) fn in_maintenance(probe: &str) -> Vec<Problem> {
-    vec![pending(
-        probe,
-        format!("the reserve of {probe} is not checked while a node is out of service"),
-    )]
+    vec![
+        pending(
+            probe,
+            format!("the reserve of {probe} is not checked while a node is out of service"),
+        )
+        .with_cause(MAINTENANCE_PROBLEM),
+    ]
 }
 
 /// Whether the site is large enough to go on without a node.
@@ -136,7 +141,7 @@ impl Check for Copies {
             let problem = if is_copying { pending } else { warning };
             return Ok(Some(vec![problem(
                 COPIES_PROBLEM,
-                describe_shortage(undergoal, chunks.missing()),
+                describe_shortage(undergoal - chunks.missing()),
             )]));
         }
         self.best = None;
@@ -165,8 +170,10 @@ impl Copies {
     }
 }
 
-pub(crate) fn describe_shortage(undergoal: u64, missing: u64) -> String {
+fn describe_shortage(count: u64) -> String {
+    let verb = if count == 1 { "has" } else { "have" };
     format!(
-        "{undergoal} chunks have too few copies, {missing} of them none: MooseFS makes copies by itself if a node has one and another has free space"
+        "{} {verb} too few copies: MooseFS makes more by itself if another node has free space",
+        count_of(count, "chunk")
     )
 }

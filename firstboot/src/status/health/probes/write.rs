@@ -8,7 +8,6 @@ use cias_host::system::{Sysroot, System};
 use cias_status_page::promises::Problem;
 
 use super::{Check, Outcome, ProbedNode, SharedStorage, WRITE_PROBE, failed, pending};
-use crate::cluster::peers::{self, ClusterPeer};
 use crate::master::elector::view::ElectorView;
 use crate::services::moosefs::chunks::{ChunkserverUsage, MetadataClient};
 use crate::services::moosefs::daemon::services_were_stopped;
@@ -52,7 +51,7 @@ impl Check for SyncedWrite {
             "no chunkserver has a working disk"
         );
 
-        let obstacle = obstacle_to_write(root, &chunkservers, &peers::all(root)?);
+        let obstacle = obstacle_to_write(root, &chunkservers);
 
         let writer = Command::new("cias-firstboot")
             .arg("write-probe")
@@ -63,11 +62,7 @@ impl Check for SyncedWrite {
     }
 }
 
-fn obstacle_to_write(
-    root: &Sysroot,
-    chunkservers: &[ChunkserverUsage],
-    members: &[ClusterPeer],
-) -> Option<&'static str> {
+fn obstacle_to_write(root: &Sysroot, chunkservers: &[ChunkserverUsage]) -> Option<&'static str> {
     if root.exists(RECOVERING_MARKER) {
         return Some("the site is being recovered");
     }
@@ -75,10 +70,9 @@ fn obstacle_to_write(
         return Some("the data disks of a node are full");
     }
 
-    // If that node is promoted alone, a write here would make a rival history of an idle site's.
-    let hears_all = |view: ElectorView| members.iter().all(|peer| view.is_reachable(&peer.name));
-    let is_complete = !is_voting(root) || ElectorView::read_fresh(root).is_some_and(hears_all);
-    (!is_complete).then_some("a node is unreachable")
+    let hears_master = !is_voting(root)
+        || ElectorView::read_fresh(root).is_some_and(|view| view.leader().is_some());
+    (!hears_master).then_some("there is no Master")
 }
 
 pub(super) fn failure(reason: &str) -> Problem {

@@ -6,9 +6,8 @@ use anyhow::Result;
 use cias_host::hex;
 use cias_site::schema::Effect;
 use cias_site::{Site, changes, region};
+use cias_status_page::problem::{FindingKind, Problem};
 use serde::{Deserialize, Serialize};
-
-use super::finding::{Finding, FindingKind};
 
 /// The keys that describe one server, and may differ.
 const PER_SERVER_KEYS: [&str; 5] = [
@@ -55,7 +54,7 @@ impl SiteChecksums {
 
 /// A finding for each node that differs from most others. No fix is offered, because only the
 /// administrator knows which file is right.
-pub(super) fn findings(nodes: &[(&str, &SiteChecksums)]) -> Vec<Finding> {
+pub(super) fn findings(nodes: &[(&str, &SiteChecksums)]) -> Vec<Problem> {
     let dissenters = |own: &SiteChecksums| nodes.iter().filter(|node| node.1.0 != own.0).count();
     let Some((reference, usual)) = nodes.iter().min_by_key(|(_, own)| dissenters(own)) else {
         return Vec::new();
@@ -68,7 +67,7 @@ pub(super) fn findings(nodes: &[(&str, &SiteChecksums)]) -> Vec<Finding> {
             let message = format!(
                 "its site file differs from that of {reference} in {keys}: run `cias site apply /etc/cias/site.toml` on the node whose file is right"
             );
-            findings.push(Finding::new(FindingKind::SiteFile, name, message));
+            findings.push(Problem::of_node(FindingKind::SiteFile, name, message));
         }
     }
     findings
@@ -84,7 +83,10 @@ mod tests {
     fn lines(more: &str) -> Vec<String> {
         let [odd, usual] = [more, ""].map(|more| SiteChecksums::of(&example_with(more)).unwrap());
         let found = findings(&[("a", &odd), ("b", &usual), ("c", &usual)]);
-        found.iter().flat_map(Finding::lines).collect()
+        found
+            .iter()
+            .map(|it| format!("{}: {}", it.node, it.message))
+            .collect()
     }
 
     #[test]

@@ -4,23 +4,23 @@
 //! they cause no mail and block no update.
 
 use anyhow::Result;
-use cias_host::system::Sysroot;
+use cias_host::system::System;
 use cias_host::wait::within;
 use cias_site::Site;
+use cias_status_page::problem::{FindingKind, Problem};
 
-use super::finding::{Finding, FindingKind};
-use super::node_report::Pace;
+use super::{Outcome, ProbedNode};
 use crate::services::moosefs::{noexec, open_mounts};
-use crate::state::journal;
 
-pub(super) fn findings(root: &Sysroot, site: &Site, pace: Pace) -> Result<Vec<Finding>> {
+pub(super) fn check(system: &System, node: &ProbedNode) -> Result<Outcome> {
+    let root = &system.root;
+    let site = &node.site;
     let is_configured = open_mounts::exports_ask_for_password(root)?.is_some();
     if !is_configured || site.moosefs.closed == Some(false) {
-        return Ok(Vec::new());
+        return Ok(Some(Vec::new()));
     }
-    let me = journal::read_identity(root)?.name;
     if !site.moosefs.is_closed() {
-        return Ok(vec![open_storage(site, &me)]);
+        return Ok(Some(vec![open_storage(site)]));
     }
 
     // An `/etc/pve` that fails or hangs has a finding of its own.
@@ -29,15 +29,16 @@ pub(super) fn findings(root: &Sysroot, site: &Site, pace: Pace) -> Result<Vec<Fi
     let examine = move || {
         let nodes = open_mounts::marked_nodes(&root).unwrap_or_default();
         let mut findings: Vec<_> = nodes.iter().map(|node| open_mount(node)).collect();
-        for sentence in noexec::describe_blocked_guests(&root, &site).unwrap_or_default() {
-            findings.push(Finding::new(FindingKind::Mount, &me, sentence));
-        }
+        let blocked = noexec::describe_blocked_guests(&root, &site).unwrap_or_default();
+        findings.extend(super::joined(FindingKind::Mount, "noexec", &blocked));
         findings
     };
-    Ok(within(pace.response_timeout() / 5, examine).unwrap_or_default())
+    Ok(Some(
+        within(node.pace.response_timeout() / 5, examine).unwrap_or_default(),
+    ))
 }
 
-fn open_storage(site: &Site, node: &str) -> Finding {
+fn open_storage(site: &Site) -> Problem {
     let networks: Vec<_> = site
         .moosefs
         .networks
@@ -49,11 +50,13 @@ fn open_storage(site: &Site, node: &str) -> Finding {
          `closed = true` under [moosefs] with `cias site apply`, or `closed = false` to accept that",
         networks.join(", ")
     );
-    Finding::new(FindingKind::SiteFile, node, message)
+    Problem::of_kind(FindingKind::SiteFile, "open-storage", message)
 }
 
-fn open_mount(node: &str) -> Finding {
+fn open_mount(node: &str) -> Problem {
     let message = "its mount has no password, so the storage cannot ask for one yet: it mounts \
         again by itself once nothing uses /mnt/mfs, or at a reboot; then run `cias maintenance off`";
-    Finding::new(FindingKind::Mount, node, message).with_remedy("cias maintenance on")
+    Problem::of_kind(FindingKind::Mount, "open-mount", message)
+        .on(node)
+        .with_command("cias maintenance on")
 }

@@ -12,39 +12,16 @@ use cias_platform::fencing::ha_status::HaStatus;
 use cias_platform::guests::config::GuestConfig;
 use cias_platform::guests::{BACKUP_PROGRAM, GuestKind, commands, config, ha};
 use cias_platform::pmxcfs::{self, BACKUP_SCHEDULE, BACKUP_SCHEDULE_LINK};
+use cias_status_page::problem::{FindingKind, Fix, Problem};
 
-use super::finding::{Finding, FindingKind};
-use super::fix::Fix;
-use super::node_report::{Check, CheckContext};
+use super::{Outcome, ProbedNode};
 use crate::cluster::enrol::keys;
 use crate::cluster::ledger_store;
 use crate::cluster::peers::NodeSshKeys;
 use crate::master::guests::site_maintenance;
 
-pub(crate) const CONFIGURATION_CHECKS: [(&str, Check); 11] = [
-    ("the firewall", super::platform::check_firewall),
-    ("the cluster's configuration", check_cluster_conf),
-    (
-        "the migration network",
-        super::network::check_migration_network,
-    ),
-    ("the HA manager", check_ha_is_armed),
-    ("the HA guests", check_ha_resources),
-    ("keys and certificates", check_credentials),
-    ("the backups' schedule", check_backup_schedule),
-    ("the guests' locks", check_stale_locks),
-    ("the update", super::failover::check_update),
-    (
-        "the VMs' cache modes",
-        super::drive_cache::check_drive_cache,
-    ),
-    (
-        "the set-aside disks",
-        super::failover::check_set_aside_disks,
-    ),
-];
-
-fn check_cluster_conf(system: &System, node: &CheckContext) -> Result<Vec<Finding>> {
+#[expect(clippy::unnecessary_wraps, reason = "the signature of every probe")]
+pub(super) fn check_cluster_conf(system: &System, _: &ProbedNode) -> Result<Outcome> {
     let root = &system.root;
     let stack = cluster::of(root);
     let shared_conf = stack.shared_conf();
@@ -52,8 +29,9 @@ fn check_cluster_conf(system: &System, node: &CheckContext) -> Result<Vec<Findin
     let mut findings = Vec::new();
     if !root.exists(shared_conf) {
         findings.push(
-            node.finding(
+            Problem::of_kind(
                 FindingKind::ClusterConf,
+                "cluster-conf",
                 format!("{shared_conf} is missing: after a boot each node would stand alone"),
             )
             .with_fix(Fix::ClusterConf),
@@ -64,17 +42,24 @@ fn check_cluster_conf(system: &System, node: &CheckContext) -> Result<Vec<Findin
             stack.daemon()
         );
         findings.push(
-            node.finding(FindingKind::ClusterConf, message)
+            Problem::of_kind(FindingKind::ClusterConf, "cluster-conf", message)
                 .with_fix(Fix::ClusterConf),
         );
     }
 
+    Ok(Some(findings))
+}
+
+/// Compares the address ledger with the cluster's list of nodes.
+pub(super) fn check_half_joined(system: &System, node: &ProbedNode) -> Result<Outcome> {
+    let root = &system.root;
+    if !node.is_master || !root.exists(cluster::of(root).shared_conf()) {
+        return Ok(Some(Vec::new()));
+    }
     let ledger = ledger_store::read(root)?;
     let names = conf::configured_nodes(root)?;
-    // Every node would find the same, so only the Master compares the ledger with the list.
-    if !node.is_master || !root.exists(shared_conf) {
-        return Ok(findings);
-    }
+
+    let mut findings = Vec::new();
     for entry in ledger.entries() {
         let name = &entry.identity.name;
         let message = match (entry.state, names.contains(name)) {
@@ -85,51 +70,55 @@ fn check_cluster_conf(system: &System, node: &CheckContext) -> Result<Vec<Findin
             _ => continue,
         };
         findings.push(
-            node.finding(FindingKind::HalfJoined, format!("{name} {message}"))
-                .with_remedy(format!("cias remove {name}")),
+            Problem::of_kind(
+                FindingKind::HalfJoined,
+                format!("half-joined:{name}"),
+                format!("{name} {message}"),
+            )
+            .with_command(format!("cias remove {name}")),
         );
     }
-    Ok(findings)
+    Ok(Some(findings))
 }
 
-fn check_ha_is_armed(system: &System, node: &CheckContext) -> Result<Vec<Finding>> {
+pub(super) fn check_ha_is_armed(system: &System, _: &ProbedNode) -> Result<Outcome> {
     // A maintenance of the site disarms it too, and has a finding of its own.
     if site_maintenance::is_active(&system.root) {
-        return Ok(Vec::new());
+        return Ok(Some(Vec::new()));
     }
     let Some(operation) = ha_fencing::disarmed_by(&system.root) else {
-        return check_ha_is_running(system, node);
+        return check_ha_is_running(system);
     };
     let message = format!(
         "{operation} has disarmed its HA manager, which restarts no guests: let that command finish, or run it again; \
          use the remedy only if you have given it up"
     );
-    Ok(vec![
-        node.finding(FindingKind::NoMaster, message)
-            .with_remedy(ha_fencing::arm_advice()),
-    ])
+    Ok(Some(vec![
+        Problem::of_kind(FindingKind::NoMaster, "ha-disarmed", message)
+            .with_command(ha_fencing::arm_advice()),
+    ]))
 }
 
 /// Finds a daemon of the HA manager that was left stopped, as by a repair that was killed.
-fn check_ha_is_running(system: &System, node: &CheckContext) -> Result<Vec<Finding>> {
+fn check_ha_is_running(system: &System) -> Result<Outcome> {
     if ha::ha_manager_guests(&system.root)?.is_empty() {
-        return Ok(Vec::new());
+        return Ok(Some(Vec::new()));
     }
 
     for daemon in HaDaemon::STOP_ORDER {
         if !ha_fencing::is_running(system, daemon)? {
             let message =
                 "its HA manager is stopped, so that its guests are not restarted if it fails";
-            let finding = node.finding(FindingKind::Service, message);
-            return Ok(vec![finding.with_remedy(ha_fencing::START_ADVICE)]);
+            let finding = Problem::of_kind(FindingKind::Service, "ha-stopped", message);
+            return Ok(Some(vec![finding.with_command(ha_fencing::START_ADVICE)]));
         }
     }
-    Ok(Vec::new())
+    Ok(Some(Vec::new()))
 }
 
 /// Finds the guests that ha-manager no longer tries to start, as when `MooseFS` was missing for long.
-#[expect(clippy::unnecessary_wraps, reason = "the signature of every check")]
-fn check_ha_resources(system: &System, node: &CheckContext) -> Result<Vec<Finding>> {
+#[expect(clippy::unnecessary_wraps, reason = "the signature of every probe")]
+pub(super) fn check_ha_resources(system: &System, node: &ProbedNode) -> Result<Outcome> {
     let status = HaStatus::read(&system.root);
     let mut findings = Vec::new();
     for id in status.failed_resources(&node.identity.name) {
@@ -141,11 +130,11 @@ fn check_ha_resources(system: &System, node: &CheckContext) -> Result<Vec<Findin
             "ha-manager set {id} --state disabled && until ha-manager set {id} --state started; do sleep 5; done"
         );
         findings.push(
-            node.finding(FindingKind::Service, message)
-                .with_remedy(remedy),
+            Problem::of_kind(FindingKind::Service, format!("ha-error:{id}"), message)
+                .with_command(remedy),
         );
     }
-    Ok(findings)
+    Ok(Some(findings))
 }
 
 /// Whether this cluster's CA has not signed the certificate. The consoles of guests then fail.
@@ -168,7 +157,7 @@ pub(crate) fn is_of_another_cluster(system: &System, certificate: &str) -> bool 
         && verified.is_ok_and(|output| is_foreign(output.stdout + &output.stderr))
 }
 
-fn check_credentials(system: &System, node: &CheckContext) -> Result<Vec<Finding>> {
+pub(super) fn check_credentials(system: &System, node: &ProbedNode) -> Result<Outcome> {
     let root = &system.root;
     let certificate = pmxcfs::node_tls_certificate(&node.identity.name);
     let mut wrong = credentials::find_missing(root)?;
@@ -183,14 +172,14 @@ fn check_credentials(system: &System, node: &CheckContext) -> Result<Vec<Finding
         wrong.push(keys::CLUSTER_AUTHORIZED_KEYS.to_owned());
     }
 
-    let finding = |file| {
-        node.finding(
-            FindingKind::Credentials,
+    let finding = |file: &String| {
+        let name = file.rsplit('/').next().unwrap_or_default();
+        Problem::of_kind(FindingKind::Credentials, format!("credentials:{name}"),
             format!("{file} is missing or does not fit this node: its web page, consoles or migrations fail"),
         )
         .with_fix(Fix::Credentials)
     };
-    Ok(wrong.iter().map(finding).collect())
+    Ok(Some(wrong.iter().map(finding).collect()))
 }
 
 /// The five time fields of a crontab line: the numbers that each allows, and the names.
@@ -251,22 +240,21 @@ pub(crate) fn comment_out_invalid_lines(crontab: &str) -> String {
     repaired
 }
 
-fn check_backup_schedule(system: &System, node: &CheckContext) -> Result<Vec<Finding>> {
+pub(super) fn check_backup_schedule(system: &System, node: &ProbedNode) -> Result<Outcome> {
     if system.root.exists(BACKUP_SCHEDULE) && !system.root.exists(BACKUP_SCHEDULE_LINK) {
         let message = format!(
             "{BACKUP_SCHEDULE_LINK} is missing, by which cron finds {BACKUP_SCHEDULE}: NO BACKUP RUNS on this node"
         );
         // That fix runs `pvecm updatecerts`, which also makes the link.
-        return Ok(vec![
-            node.finding(FindingKind::Cron, message)
-                .with_fix(Fix::Credentials),
-        ]);
+        return Ok(Some(vec![
+            Problem::of_kind(FindingKind::Cron, "cron:link", message).with_fix(Fix::Credentials),
+        ]));
     }
 
     let crontab =
         cias_host::files::read_editable(&system.root.path(BACKUP_SCHEDULE))?.unwrap_or_default();
     if !node.is_master || comment_out_invalid_lines(&crontab) == crontab {
-        return Ok(Vec::new());
+        return Ok(Some(Vec::new()));
     }
 
     let fault = match crontab.lines().position(|line| !is_valid_cron_line(line)) {
@@ -275,9 +263,9 @@ fn check_backup_schedule(system: &System, node: &CheckContext) -> Result<Vec<Fin
     };
     let message =
         format!("{BACKUP_SCHEDULE}: {fault}, so that cron drops the whole file: NO BACKUP RUNS");
-    Ok(vec![
-        node.finding(FindingKind::Cron, message).with_fix(Fix::Cron),
-    ])
+    Ok(Some(vec![
+        Problem::of_kind(FindingKind::Cron, "cron", message).with_fix(Fix::Cron),
+    ]))
 }
 
 /// The locks that outlast their task: of a VM that hibernates, and of a container after `pct mount`.
@@ -291,7 +279,7 @@ fn may_hold_lock(argument: &str, id: u32) -> bool {
     argument.ends_with(BACKUP_PROGRAM) || (is_task && concerns_guest)
 }
 
-fn check_stale_locks(system: &System, node: &CheckContext) -> Result<Vec<Finding>> {
+pub(super) fn check_stale_locks(system: &System, node: &ProbedNode) -> Result<Outcome> {
     let mut findings = Vec::new();
     // OpenVZ has no locks.
     for kind in [GuestKind::Vm, GuestKind::Lxc] {
@@ -299,15 +287,15 @@ fn check_stale_locks(system: &System, node: &CheckContext) -> Result<Vec<Finding
             findings.extend(find_stale_lock(&system.root, node, kind, id)?);
         }
     }
-    Ok(findings)
+    Ok(Some(findings))
 }
 
 fn find_stale_lock(
     root: &Sysroot,
-    node: &CheckContext,
+    node: &ProbedNode,
     kind: GuestKind,
     id: u32,
-) -> Result<Option<Finding>> {
+) -> Result<Option<Problem>> {
     let lock = GuestConfig::read(root, &kind.config_file(&node.identity.name, id))?.lock;
     if lock.is_empty() || DELIBERATE_LOCKS.contains(&lock.as_str()) {
         return Ok(None);
@@ -318,8 +306,9 @@ fn find_stale_lock(
         return Ok(None);
     }
 
-    let finding = node.finding(
+    let finding = Problem::of_kind(
         FindingKind::Lock,
+        format!("lock:{id}"),
         format!(
             "guest {id} is locked by a {lock} that no longer runs: it neither starts nor is backed up"
         ),
@@ -328,7 +317,7 @@ fn find_stale_lock(
     Ok(Some(if lock == "backup" {
         finding.with_fix(Fix::Unlock(id))
     } else {
-        finding.with_remedy(commands::unlock(kind, id).line())
+        finding.with_command(commands::unlock(kind, id).line())
     }))
 }
 

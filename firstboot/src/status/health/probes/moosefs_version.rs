@@ -2,22 +2,26 @@
 
 use anyhow::Result;
 use cias_host::system::{Sysroot, System};
+use cias_status_page::problem::{FindingKind, Problem};
 
-use super::finding::{Finding, FindingKind};
-use super::node_report::CheckContext;
+use super::{Outcome, ProbedNode};
 use crate::services::moosefs::daemon::MfsDaemon;
 use crate::services::moosefs::detect::{self, MooseFsOrigin, SECOND_SHIPPED_VERSION};
 use crate::services::moosefs::dialect::Dialect;
 
 /// The finding has the kind `Mount`, because doctors of earlier releases must be able to read it.
-pub(super) fn check_version(system: &System, node: &CheckContext) -> Result<Vec<Finding>> {
+pub(super) fn check_version(system: &System, _: &ProbedNode) -> Result<Outcome> {
     let Some(problem) = describe_problem(&system.root)? else {
-        return Ok(Vec::new());
+        return Ok(Some(Vec::new()));
     };
     let message = format!(
         "{problem}: run `cias upgrade cias-moosefs_*.deb` on one node, with the package from /proxmox/packages of a newly built ISO; `dpkg -i` and a reboot would skip its comparison of copies"
     );
-    Ok(vec![node.finding(FindingKind::Mount, message)])
+    Ok(Some(vec![Problem::of_kind(
+        FindingKind::Mount,
+        "moosefs-version",
+        message,
+    )]))
 }
 
 fn describe_problem(root: &Sysroot) -> Result<Option<String>> {

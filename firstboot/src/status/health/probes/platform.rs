@@ -7,34 +7,25 @@ use cias_machine::facts::Hardware;
 use cias_platform::network::pve_firewall::{self, Direction, PveFirewall};
 use cias_platform::release::{self, Support};
 use cias_platform::{init, network};
+use cias_status_page::problem::{FindingKind, Problem};
 
-use super::finding::{Finding, FindingKind};
-use super::mixed_bond::check_mixed_bond;
-use super::node_report::{Check, CheckContext};
+use super::{Outcome, ProbedNode};
 use crate::master::firewall_rules::needed_traffic;
 
-/// The checks that do not need `/etc/pve`.
-pub(super) const PLATFORM_CHECKS: [(&str, Check); 4] = [
-    ("the version of Proxmox VE", check_release),
-    ("the services", check_failed_services),
-    ("the bond", check_bond),
-    ("the bond's cables", check_mixed_bond),
-];
-
 /// A newer release of a known series is only a warning of `cias status`: nothing is wrong with it.
-#[expect(clippy::unnecessary_wraps, reason = "the signature of every check")]
-fn check_release(system: &System, node: &CheckContext) -> Result<Vec<Finding>> {
+#[expect(clippy::unnecessary_wraps, reason = "the signature of every probe")]
+pub(super) fn check_release(system: &System, _: &ProbedNode) -> Result<Outcome> {
     let root = &system.root;
     let unsupported = Hardware::read(root)
         .pve_version
         .filter(|version| release::support(root, version) == Support::Unsupported);
     let message = unsupported.and_then(|version| release::describe_unknown(root, &version));
-    Ok(Vec::from_iter(message.map(|message| {
-        node.finding(FindingKind::Release, message)
-    })))
+    Ok(Some(Vec::from_iter(message.map(|message| {
+        Problem::of_kind(FindingKind::Release, "release", message)
+    }))))
 }
 
-fn check_failed_services(system: &System, node: &CheckContext) -> Result<Vec<Finding>> {
+pub(super) fn check_failed_services(system: &System, _: &ProbedNode) -> Result<Outcome> {
     let root = &system.root;
     let mut findings = Vec::new();
     for service in init::of(root).failed_services(system)? {
@@ -43,24 +34,24 @@ fn check_failed_services(system: &System, node: &CheckContext) -> Result<Vec<Fin
             init::log_advice(root, &service)
         );
         let restart = init::command_advice(root, &service, "restart");
-        let finding = node.finding(FindingKind::Service, message);
-        findings.push(finding.with_remedy(restart.trim_matches('`')));
+        let finding = Problem::of_kind(FindingKind::Service, format!("service:{service}"), message);
+        findings.push(finding.with_command(restart.trim_matches('`')));
     }
-    Ok(findings)
+    Ok(Some(findings))
 }
 
-#[expect(clippy::unnecessary_wraps, reason = "the signature of every check")]
-fn check_bond(system: &System, node: &CheckContext) -> Result<Vec<Finding>> {
+#[expect(clippy::unnecessary_wraps, reason = "the signature of every probe")]
+pub(super) fn check_bond(system: &System, _: &ProbedNode) -> Result<Outcome> {
     let problem = network::of(&system.root).bond_problem(&system.root);
-    Ok(Vec::from_iter(problem.map(|message| {
-        node.finding(FindingKind::Network, message)
-    })))
+    Ok(Some(Vec::from_iter(problem.map(|message| {
+        Problem::of_kind(FindingKind::Network, "bond-mode", message)
+    }))))
 }
 
 /// Finds the traffic between the nodes that Proxmox's firewall drops. Reads `/etc/pve`.
-pub(super) fn check_firewall(system: &System, node: &CheckContext) -> Result<Vec<Finding>> {
+pub(super) fn check_firewall(system: &System, node: &ProbedNode) -> Result<Outcome> {
     let Some(firewall) = PveFirewall::read(&system.root, &node.identity.name)? else {
-        return Ok(Vec::new());
+        return Ok(Some(Vec::new()));
     };
 
     let mut dropped = Vec::new();
@@ -78,7 +69,7 @@ pub(super) fn check_firewall(system: &System, node: &CheckContext) -> Result<Vec
         }
     }
     if dropped.is_empty() {
-        return Ok(Vec::new());
+        return Ok(Some(Vec::new()));
     }
 
     dropped.dedup();
@@ -86,6 +77,6 @@ pub(super) fn check_firewall(system: &System, node: &CheckContext) -> Result<Vec
         "Proxmox's firewall drops what the nodes need: {}; the remedy adds rules for all nodes, which a rule of this node's own overrides",
         dropped.join(", ")
     );
-    let finding = node.finding(FindingKind::Firewall, message);
-    Ok(vec![finding.with_remedy(commands.join(" && "))])
+    let finding = Problem::of_kind(FindingKind::Firewall, "firewall", message);
+    Ok(Some(vec![finding.with_command(commands.join(" && "))]))
 }

@@ -5,16 +5,28 @@ mod frozen;
 mod outdated_conf;
 mod split_rings;
 
-use cias_host::system::Sysroot;
-use cias_platform::cluster::{self, ClusterStack};
-use cias_platform::{clock, fencing};
+use std::collections::BTreeMap;
 
-use super::finding::{Finding, FindingKind};
-use super::fix::Fix;
+use cias_host::system::Sysroot;
+use cias_platform::clock;
+use cias_platform::cluster::{self, ClusterStack};
+use cias_status_page::problem::{FindingKind, Fix, NO_QUORUM_PROBLEM, Problem};
+
+pub(crate) use self::frozen::{
+    doubt_about_history, obstacle_to_corosync_start, obstacle_to_pmxcfs_start,
+};
+pub(crate) use self::outdated_conf::{needs_corosync_restart, source_of_newer_conf};
+pub(crate) use self::split_rings::is_split_off;
 use super::guests::RunningGuests;
 use super::node_report::{NodeReport, PmxcfsState};
 use super::site_file;
 use crate::cluster::peers::ClusterPeer;
+use crate::status::health::probes::members;
+
+pub(crate) const PVE_VERSIONS_PROBLEM: &str = "pve-versions";
+
+/// The remedy wherever the nodes may not share one history of `/etc/pve`.
+const REBUILD_COMMAND: &str = "cias rebuild";
 
 const MAX_CLOCK_SKEW_SECONDS: i64 = 5;
 
@@ -35,7 +47,7 @@ pub(crate) struct ExaminedNode {
 type ReportingNode<'a> = (&'a ExaminedNode, &'a NodeReport);
 
 /// All findings of the doctor on the node `me`.
-pub(crate) fn findings(root: &Sysroot, me: &str, nodes: &[ExaminedNode]) -> Vec<Finding> {
+pub(crate) fn findings(root: &Sysroot, me: &str, nodes: &[ExaminedNode]) -> Vec<Problem> {
     let stack = cluster::of(root);
     let answered: Vec<ReportingNode> = nodes
         .iter()
@@ -51,7 +63,7 @@ pub(crate) fn findings(root: &Sysroot, me: &str, nodes: &[ExaminedNode]) -> Vec<
     if let Some(finding) = unfinished_rebuild(&answered).or_else(|| split_brain(me, &answered)) {
         all.push(finding);
     } else {
-        let of_databases: Vec<Finding> = split_rings::split_findings(stack, nodes, &answered)
+        let of_databases: Vec<Problem> = split_rings::split_findings(stack, nodes, &answered)
             .unwrap_or_else(|| database_findings(stack, me, &answered, &off))
             .into_iter()
             .map(|finding| withhold_unsafe_remedy(finding, &all))
@@ -63,6 +75,7 @@ pub(crate) fn findings(root: &Sysroot, me: &str, nodes: &[ExaminedNode]) -> Vec<
         .filter_map(|(node, report)| Some((node.peer.name.as_str(), report.site.as_ref()?)))
         .collect();
     all.extend(site_file::findings(&sites));
+    all.extend(version_finding(me, &answered));
     all.extend(clock_findings(root, &answered));
     all.extend(master_findings(
         root,
@@ -92,8 +105,8 @@ pub(crate) fn is_in_maintenance(nodes: &[ExaminedNode], name: &str) -> bool {
 }
 
 /// What the nodes have found themselves, without the remedies that cannot work.
-fn reported_findings(answered: &[ReportingNode], off: &[&ClusterPeer]) -> Vec<Finding> {
-    let mut all: Vec<Finding> = answered
+fn reported_findings(answered: &[ReportingNode], off: &[&ClusterPeer]) -> Vec<Problem> {
+    let mut all: Vec<Problem> = answered
         .iter()
         .flat_map(|(_, report)| report.findings.clone())
         .collect();
@@ -108,27 +121,29 @@ fn reported_findings(answered: &[ReportingNode], off: &[&ClusterPeer]) -> Vec<Fi
         .collect();
     all.retain(|finding| {
         let is_offline_chunkserver =
-            finding.kind == FindingKind::Chunks && finding.remedy.is_some();
+            finding.name() == FindingKind::Chunks.name() && finding.command.is_some();
         !(is_offline_chunkserver && kept_out.contains(&finding.node))
     });
     all
 }
 
-/// A node that cannot reach the others, or whose disk is full, would give up its own database for a
-/// remedy, and get no other. The kinds up to `Multicast` are such causes.
-fn withhold_unsafe_remedy(finding: Finding, others: &[Finding]) -> Finding {
+fn withhold_unsafe_remedy(finding: Problem, others: &[Problem]) -> Problem {
     let has_deeper_cause = others
         .iter()
-        .any(|cause| cause.node == finding.node && cause.kind <= FindingKind::Multicast);
+        .any(|cause| cause.node == finding.node && cause.kind.forbids_database_fixes());
     if has_deeper_cause {
-        finding.without_remedy()
+        Problem {
+            command: None,
+            fix: None,
+            ..finding
+        }
     } else {
         finding
     }
 }
 
 /// The finding about a node that has sent no report, unless it is in maintenance.
-fn unreachable_finding(me: &str, node: &ExaminedNode) -> Option<Finding> {
+fn unreachable_finding(me: &str, node: &ExaminedNode) -> Option<Problem> {
     let why = node.report.as_ref().err()?;
     if node.peer.in_maintenance {
         return None;
@@ -140,15 +155,14 @@ fn unreachable_finding(me: &str, node: &ExaminedNode) -> Option<Finding> {
             "it lives, but ssh fails, as when its /etc/pve hangs: use its console, or `cias doctor --patient` if it is only busy ({why})"
         );
         return Some(
-            Finding::new(FindingKind::Silent, name, message)
-                .with_remedy("service ssh start; cias doctor --fix"),
+            Problem::of_node(FindingKind::Silent, name, message)
+                .with_command("service ssh start; cias doctor --fix"),
         );
     }
-    let message = format!("{name} is unreachable: power it on, or remove it if it is off for good");
-    Some(Finding::new(FindingKind::Silent, me, message).with_remedy(format!("cias remove {name}")))
+    Some(members::unreachable(name, &[]).reported_by(me))
 }
 
-fn unfinished_rebuild(answered: &[ReportingNode]) -> Option<Finding> {
+fn unfinished_rebuild(answered: &[ReportingNode]) -> Option<Problem> {
     let (node, founder) = answered
         .iter()
         .find_map(|(node, report)| Some((node, report.rebuilder.as_ref()?)))?;
@@ -156,12 +170,12 @@ fn unfinished_rebuild(answered: &[ReportingNode]) -> Option<Finding> {
         "its rebuild has taken {} out of the cluster, and is not complete",
         node.peer.name
     );
-    Some(Finding::new(FindingKind::Rebuilding, founder, message).with_remedy("cias rebuild"))
+    Some(Problem::of_node(FindingKind::Rebuilding, founder, message).with_command(REBUILD_COMMAND))
 }
 
 /// Finds two nodes that write to different histories of `/etc/pve`. When such sides meet, pmxcfs
 /// throws away all changes of one.
-fn split_brain(me: &str, answered: &[ReportingNode]) -> Option<Finding> {
+fn split_brain(me: &str, answered: &[ReportingNode]) -> Option<Problem> {
     let has_written = |report: &NodeReport| {
         matches!(report.pmxcfs, PmxcfsState::Quorate | PmxcfsState::Alone)
             // A node that could not read its members does not even list itself.
@@ -184,7 +198,11 @@ fn split_brain(me: &str, answered: &[ReportingNode]) -> Option<Finding> {
     let message = format!(
         "{one} and {other} each write to an /etc/pve of their own: restart neither, for when they meet all changes of one side are lost"
     );
-    Some(Finding::new(FindingKind::TwoHistories, me, message).with_remedy("cias rebuild"))
+    Some(
+        Problem::of_kind(FindingKind::TwoHistories, "two-histories", message)
+            .reported_by(me)
+            .with_command(REBUILD_COMMAND),
+    )
 }
 
 fn database_findings(
@@ -192,7 +210,7 @@ fn database_findings(
     me: &str,
     answered: &[ReportingNode],
     off: &[&ClusterPeer],
-) -> Vec<Finding> {
+) -> Vec<Problem> {
     let first_credible = |state| {
         answered.iter().find(|node| {
             node.1.pmxcfs == state && frozen::contradicted_by(node, answered).is_none()
@@ -202,7 +220,7 @@ fn database_findings(
     // In a cluster of two, the sound node has no quorum without the other.
     let donor = quorate.or_else(|| first_credible(PmxcfsState::Outvoted));
 
-    let findings: Vec<Finding> = answered
+    let findings: Vec<Problem> = answered
         .iter()
         .filter_map(|node| {
             outdated_conf::outdated_conf_finding(stack, node, answered)
@@ -223,8 +241,8 @@ fn database_finding(
     (node, report): &ReportingNode,
     quorate: Option<&ReportingNode>,
     donor: Option<&ReportingNode>,
-) -> Option<Finding> {
-    let finding = |kind, message: &str| Finding::new(kind, &node.peer.name, message);
+) -> Option<Problem> {
+    let finding = |kind, message: &str| Problem::of_node(kind, &node.peer.name, message);
     let daemon = stack.daemon();
     let name_of = |(source, _): &ReportingNode| source.peer.name.clone();
 
@@ -246,12 +264,12 @@ fn database_finding(
             let empty = finding(FindingKind::ClusterConf, message);
             match donor {
                 Some(source) => empty.with_fix(Fix::FetchFrom(name_of(source))),
-                None => empty.with_remedy("cias rebuild"),
+                None => empty.with_command(REBUILD_COMMAND),
             }
         }
         (PmxcfsState::Alone, _) => {
             let message = "it writes to its /etc/pve outside of the cluster, as after `pmxcfs -l` or without the cluster's configuration";
-            finding(FindingKind::ClusterConf, message).with_remedy("cias rebuild")
+            finding(FindingKind::ClusterConf, message).with_command(REBUILD_COMMAND)
         }
         (_, Some(source)) if source.1.corosync_key_checksum != report.corosync_key_checksum => {
             let message = format!(
@@ -280,20 +298,21 @@ fn missing_quorum_findings(
     me: &str,
     answered: &[ReportingNode],
     off: &[&ClusterPeer],
-) -> Vec<Finding> {
+) -> Vec<Problem> {
     let finding = |why: &str| {
-        Finding::new(
+        Problem::of_kind(
             FindingKind::NoQuorum,
-            me,
+            NO_QUORUM_PROBLEM,
             format!("no quorum, so that /etc/pve is read-only: {why}"),
         )
+        .reported_by(me)
     };
     if off.is_empty() {
         let why = format!(
             "all nodes live, and their {} do not find each other; if the network passes their packets, create the cluster again",
             stack.daemon()
         );
-        return vec![finding(&why).with_remedy("cias rebuild")];
+        return vec![finding(&why).with_command(REBUILD_COMMAND)];
     }
 
     let nodes_vote = answered
@@ -308,7 +327,7 @@ fn missing_quorum_findings(
         } else {
             format!("pvecm expected {}", answered.len())
         };
-        findings.push(finding(&why).with_remedy(remedy));
+        findings.push(finding(&why).with_command(remedy));
     }
     findings
 }
@@ -318,12 +337,8 @@ fn master_findings(
     me: &str,
     answered: &[ReportingNode],
     is_majority_lost: bool,
-) -> Vec<Finding> {
-    let effect = if fencing::of(root).fences_guests() {
-        "MooseFS waits and guests may be frozen"
-    } else {
-        "guests with a disk on MooseFS may wait"
-    };
+) -> Vec<Problem> {
+    let effect = members::effect_of_no_master(root);
     let without_master: Vec<&str> = answered
         .iter()
         .filter(|(_, report)| report.hears_master == Some(false))
@@ -337,7 +352,8 @@ fn master_findings(
             "there is no Master, so that {effect}: power more nodes on, or go on without them"
         );
         return vec![
-            Finding::new(FindingKind::NoMaster, me, message).with_remedy("cias promote --alone"),
+            Problem::of_node(FindingKind::NoMaster, me, message)
+                .with_command("cias promote --alone"),
         ];
     }
 
@@ -346,12 +362,42 @@ fn master_findings(
     );
     without_master
         .into_iter()
-        .map(|name| Finding::new(FindingKind::NoMaster, name, &message))
+        .map(|name| Problem::of_node(FindingKind::NoMaster, name, &message))
         .collect()
 }
 
+/// A running VM may not migrate to a node with an older Proxmox VE.
+fn version_finding(me: &str, answered: &[ReportingNode]) -> Option<Problem> {
+    let mut nodes_by_version: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    for (node, report) in answered {
+        if let Some(version) = &report.pve_version {
+            nodes_by_version
+                .entry(version)
+                .or_default()
+                .push(&node.peer.name);
+        }
+    }
+    if nodes_by_version.len() < 2 {
+        return None;
+    }
+
+    let versions: Vec<String> = nodes_by_version
+        .iter()
+        .map(|(version, nodes)| format!("{version} on {}", nodes.join(", ")))
+        .collect();
+    let message = format!(
+        "the nodes have different versions of Proxmox VE: {}; a running VM may not migrate to an older one",
+        versions.join("; ")
+    );
+    Some(
+        Problem::of_kind(FindingKind::Release, PVE_VERSIONS_PROBLEM, message)
+            .reported_by(me)
+            .with_command("cias update"),
+    )
+}
+
 /// The median clock is the reference; on a tie, the Master's.
-fn clock_findings(root: &Sysroot, answered: &[ReportingNode]) -> Vec<Finding> {
+fn clock_findings(root: &Sysroot, answered: &[ReportingNode]) -> Vec<Problem> {
     let distance_to_all = |node: &ExaminedNode| -> i64 {
         answered
             .iter()
@@ -375,7 +421,7 @@ fn clock_findings(root: &Sysroot, answered: &[ReportingNode]) -> Vec<Finding> {
             );
             let remedy = copy_time_command(root, &reference.peer);
             findings.push(
-                Finding::new(FindingKind::Clock, &node.peer.name, message).with_remedy(remedy),
+                Problem::of_node(FindingKind::Clock, &node.peer.name, message).with_command(remedy),
             );
         }
     }
@@ -404,7 +450,7 @@ mod tests {
     use cias_platform::cluster::liveness::NotLive;
 
     use super::*;
-    use crate::diagnostics::doctor::publish::news_for_page;
+    use crate::status::health::probes::comparison::is_news;
 
     /// A node from keywords: the state of its pmxcfs or `off`, and what else is odd about it.
     fn node_from_keywords((name, keywords): (&str, &str)) -> ExaminedNode {
@@ -434,16 +480,21 @@ mod tests {
                 hears_master: (!has("no-votes")).then_some(!has("no-master")),
                 rebuilder: has("rebuilt").then(|| "c".to_owned()),
                 findings: has("no-multicast")
-                    .then(|| Finding::new(FindingKind::Multicast, name, ""))
+                    .then(|| Problem::of_node(FindingKind::Multicast, name, ""))
                     .into_iter()
-                    .chain(has("full").then(|| Finding::new(FindingKind::DiskFull, name, "")))
-                    .chain(has("rival").then(|| Finding::new(FindingKind::RivalChunks, name, "")))
+                    .chain(has("full").then(|| Problem::of_node(FindingKind::DiskFull, name, "")))
+                    .chain(
+                        has("rival").then(|| Problem::of_node(FindingKind::RivalChunks, name, "")),
+                    )
                     .chain(has("away").then(|| {
-                        Finding::new(FindingKind::Chunks, name, "").with_remedy("cias run")
+                        Problem::of_node(FindingKind::Chunks, name, "").with_command("cias run")
                     }))
                     .collect(),
                 guests: None,
                 site: None,
+                pve_version: keywords
+                    .split(' ')
+                    .find_map(|word| Some(word.strip_prefix("pve-")?.to_owned())),
                 remarks: None,
                 is_setting_up: false,
             });
@@ -466,11 +517,11 @@ mod tests {
     }
 
     /// The findings of the doctor on `a`.
-    pub(super) fn findings_for(nodes: &str) -> Vec<Finding> {
+    pub(super) fn findings_for(nodes: &str) -> Vec<Problem> {
         findings_on(&Tree::from_text("").root(), nodes)
     }
 
-    pub(super) fn findings_on(root: &Sysroot, nodes: &str) -> Vec<Finding> {
+    pub(super) fn findings_on(root: &Sysroot, nodes: &str) -> Vec<Problem> {
         let examined: Vec<_> = ["a", "b", "c"]
             .into_iter()
             .zip(nodes.split(", "))
@@ -481,11 +532,11 @@ mod tests {
 
     /// The node, kind and remedy of each finding.
     pub(super) fn summary_for(nodes: &str) -> String {
-        let summarise = |finding: Finding| {
-            let Finding { node, kind, .. } = &finding;
+        let summarise = |finding: Problem| {
+            let Problem { node, kind, .. } = &finding;
             let remedy = match &finding.fix {
                 Some(fix) => format!("{fix:?}"),
-                None => finding.remedy.clone().unwrap_or("-".to_owned()),
+                None => finding.command.clone().unwrap_or("-".to_owned()),
             };
             format!("{node} {kind:?} {}", remedy.replace('"', ""))
         };
@@ -542,28 +593,25 @@ mod tests {
     #[test]
     fn what_unreachable_nodes_mean_depends_on_the_majority() {
         for (nodes, wanted) in [
-            ("quorate, quorate, off", "a Silent cias remove c"),
+            ("quorate, quorate, off", "a Silent -"),
             ("quorate, quorate, off maintenance", ""),
             (
                 "quorate, quorate, heard",
                 "c Silent service ssh start; cias doctor --fix",
             ),
             ("outvoted, outvoted", "a NoQuorum cias rebuild"),
-            (
-                "outvoted, off",
-                "a NoQuorum cias dead b | a Silent cias remove b",
-            ),
+            ("outvoted, off", "a NoQuorum cias dead b | a Silent -"),
             (
                 "outvoted no-votes, off",
-                "a NoQuorum pvecm expected 1 | a Silent cias remove b",
+                "a NoQuorum pvecm expected 1 | a Silent -",
             ),
             (
                 "outvoted no-master, off",
-                "a NoMaster cias promote --alone | a NoQuorum cias dead b | a Silent cias remove b",
+                "a NoMaster cias promote --alone | a NoQuorum cias dead b | a Silent -",
             ),
             (
                 "quorate no-master, quorate no-master, off",
-                "a NoMaster - | b NoMaster - | a Silent cias remove c",
+                "a NoMaster - | b NoMaster - | a Silent -",
             ),
         ] {
             assert_eq!(summary_for(nodes), wanted, "{nodes}");
@@ -585,12 +633,22 @@ mod tests {
                 .map(node_from_keywords)
                 .collect();
             let found = findings(&tree.root(), "a", &nodes);
-            let shown = news_for_page(&found, &nodes);
+            let mut shown = found.clone();
+            shown.retain(|it| is_news(it, &nodes));
 
-            let is_no_quorum = |finding: &Finding| finding.kind == FindingKind::NoQuorum;
+            let is_no_quorum = |finding: &Problem| finding.kind == FindingKind::NoQuorum;
             assert!(found.iter().any(is_no_quorum), "{states}");
             assert_eq!(shown.iter().any(is_no_quorum), is_shown, "{states}");
         }
+    }
+
+    #[test]
+    fn different_versions_of_proxmox_ve_are_one_warning() {
+        assert_eq!(summary_for("quorate pve-9.1, quorate pve-9.1, quorate"), "");
+
+        let found = findings_for("quorate pve-9.1, quorate pve-9.0, quorate pve-9.1");
+        assert_eq!((found.len(), &*found[0].id), (1, "pve-versions"));
+        assert!(found[0].message.contains("9.0 on b; 9.1 on a, c"));
     }
 
     #[test]
@@ -629,7 +687,7 @@ mod tests {
         cias_platform::testing::mark_as_pve9(&root);
 
         for nodes in ["outvoted no-master, off, off", "quorate, quorate no-master"] {
-            let says_frozen = |finding: &Finding| finding.message.contains("frozen");
+            let says_frozen = |finding: &Problem| finding.message.contains("frozen");
             assert!(findings_for(nodes).iter().any(says_frozen), "{nodes}");
             assert!(
                 !findings_on(&root, nodes).iter().any(says_frozen),
@@ -638,7 +696,7 @@ mod tests {
         }
 
         let mut findings = findings_on(&root, "quorate master, quorate 90");
-        let remedy = findings.remove(0).remedy.unwrap();
+        let remedy = findings.remove(0).command.unwrap();
         assert!(
             remedy.contains("ssh -o HostKeyAlias=a ") && remedy.ends_with("date +%s)"),
             "{remedy}"

@@ -8,11 +8,11 @@ use cias_host::interfaces;
 use cias_host::runner::Command;
 use cias_host::system::System;
 use cias_platform::network::migration::{self, DATACENTER_CFG};
+use cias_status_page::problem::{FindingKind, Problem};
 
-use super::finding::{Finding, FindingKind};
-use super::node_report::CheckContext;
+use super::{Outcome, ProbedNode};
+use crate::cluster::bond;
 use crate::cluster::networks::{PING_HEADER_BYTES, own_addresses};
-use crate::converge::network::mtu;
 use crate::services::keepalived::hidden_vip;
 
 /// Every switch passes packets of this size.
@@ -20,8 +20,8 @@ const ETHERNET_MTU: u16 = 1500;
 
 /// Finds the VLANs of `network.guest_vlans` that have no bridge on this node, and a missing
 /// VLAN-aware bridge.
-#[expect(clippy::unnecessary_wraps, reason = "the signature of every check")]
-pub(super) fn check_guest_vlans(system: &System, node: &CheckContext) -> Result<Vec<Finding>> {
+#[expect(clippy::unnecessary_wraps, reason = "the signature of every probe")]
+pub(super) fn check_guest_vlans(system: &System, node: &ProbedNode) -> Result<Outcome> {
     let mut findings = Vec::new();
     for &vlan in &node.site.network.guest_vlans {
         let bridge = interfaces::guest_bridge(vlan);
@@ -35,8 +35,8 @@ pub(super) fn check_guest_vlans(system: &System, node: &CheckContext) -> Result<
             "it has no bridge {bridge} on {uplink}, so guests of VLAN {vlan} cannot run there; the remedy also writes the network's files again"
         );
         let remedy = format!("cias run --stage identity --again && ifup {bridge}");
-        let finding = node.finding(FindingKind::Network, message);
-        findings.push(finding.with_remedy(remedy));
+        let finding = Problem::of_kind(FindingKind::Network, format!("vlan:{vlan}"), message);
+        findings.push(finding.with_command(remedy));
     }
 
     let bridge = interfaces::vlan_aware_bridge(node.site.network.vlan);
@@ -47,36 +47,48 @@ pub(super) fn check_guest_vlans(system: &System, node: &CheckContext) -> Result<
         let message = format!(
             "it has no VLAN-aware bridge {bridge}, which network.vlan_aware asks for: run `cias run --stage identity --again` and reboot"
         );
-        findings.push(node.finding(FindingKind::Network, message));
+        findings.push(Problem::of_kind(
+            FindingKind::Network,
+            "vlan:aware",
+            message,
+        ));
     }
-    Ok(findings)
+    Ok(Some(findings))
 }
 
 /// Finds a bond without the site's MTU, and a switch that drops jumbo frames.
-pub(super) fn check_mtu(system: &System, node: &CheckContext) -> Result<Vec<Finding>> {
+pub(super) fn check_mtu(system: &System, node: &ProbedNode) -> Result<Outcome> {
     let Some(wanted) = node.site.network.mtu else {
-        return Ok(Vec::new());
+        return Ok(Some(Vec::new()));
     };
-    if let Some(mismatch) = mtu::describe_mismatch(&system.root, wanted) {
-        return Ok(vec![node.finding(FindingKind::Network, mismatch)]);
+    if let Some(mismatch) = bond::describe_mtu_mismatch(&system.root, wanted) {
+        return Ok(Some(vec![Problem::of_kind(
+            FindingKind::Network,
+            "mtu",
+            mismatch,
+        )]));
     }
     if node.is_master || wanted == ETHERNET_MTU {
-        return Ok(Vec::new());
+        return Ok(Some(Vec::new()));
     }
 
     // A Master that answers no ping at all is another check's finding.
     if master_answers(system, node, wanted)? || !master_answers(system, node, ETHERNET_MTU)? {
-        return Ok(Vec::new());
+        return Ok(Some(Vec::new()));
     }
     let message = format!(
         "the Master answers its packets of {ETHERNET_MTU} bytes, but not those of {wanted}: either the Master does not have network.mtu yet, \
          or a switch drops jumbo frames, which makes MooseFS and migrations hang"
     );
-    Ok(vec![node.finding(FindingKind::Network, message)])
+    Ok(Some(vec![Problem::of_kind(
+        FindingKind::Network,
+        "mtu",
+        message,
+    )]))
 }
 
 /// Whether the VIP answers a ping of `packet_bytes`. Two pings fit into the time of one check.
-fn master_answers(system: &System, node: &CheckContext, packet_bytes: u16) -> Result<bool> {
+fn master_answers(system: &System, node: &ProbedNode, packet_bytes: u16) -> Result<bool> {
     let seconds = (node.pace.response_timeout() / 2).as_secs();
     let ping = Command::new("ping")
         .args(["-n", "-c", "1", "-w", &seconds.to_string()])
@@ -86,12 +98,9 @@ fn master_answers(system: &System, node: &CheckContext, packet_bytes: u16) -> Re
 }
 
 /// Finds a second address in the migration network. Reads `/etc/pve`.
-pub(super) fn check_migration_network(
-    system: &System,
-    node: &CheckContext,
-) -> Result<Vec<Finding>> {
+pub(super) fn check_migration_network(system: &System, node: &ProbedNode) -> Result<Outcome> {
     let Some(network) = migration::configured(&system.root)? else {
-        return Ok(Vec::new());
+        return Ok(Some(Vec::new()));
     };
     let addresses: BTreeSet<_> = own_addresses(system.runner)?
         .iter()
@@ -99,7 +108,7 @@ pub(super) fn check_migration_network(
         .filter(|address| network.contains(*address))
         .collect();
     if addresses.len() < 2 {
-        return Ok(Vec::new());
+        return Ok(Some(Vec::new()));
     }
 
     let advice = if !addresses.contains(&node.site.network.vip) {
@@ -115,7 +124,11 @@ pub(super) fn check_migration_network(
          the setting `migration` in {DATACENTER_CFG}",
         addresses.join(" and ")
     );
-    Ok(vec![node.finding(FindingKind::Network, message)])
+    Ok(Some(vec![Problem::of_kind(
+        FindingKind::Network,
+        "migration-network",
+        message,
+    )]))
 }
 
 #[cfg(test)]
@@ -124,14 +137,15 @@ mod tests {
     use cias_platform::programs::Fake;
     use cias_site::testing::example_with;
 
-    use super::super::node_report::Pace;
+    use super::super::Pace;
     use super::*;
 
-    fn node_with(network_keys: &str) -> CheckContext {
+    fn node_with(network_keys: &str) -> ProbedNode {
         let site = example_with(&format!("[network]\n{network_keys}"));
-        CheckContext {
+        ProbedNode {
             identity: site.founder_identity(None),
-            site,
+            site: site.into(),
+            is_setting_up: false,
             is_master: false,
             pace: Pace::Quick,
         }
@@ -149,7 +163,9 @@ mod tests {
         ] {
             let tree = Tree::from_text(&format!("/sys/class/net/bond0/mtu = {bond_mtu}\n"));
             let fake = Fake::default().fails(lost_pings, 1, "");
-            let findings = check_mtu(&fake.on(tree.root()), &node_with(keys)).unwrap();
+            let findings = check_mtu(&fake.on(tree.root()), &node_with(keys))
+                .unwrap()
+                .unwrap();
 
             assert_eq!(
                 findings.len(),
@@ -171,7 +187,9 @@ mod tests {
         let findings_with = |second: &str| {
             let listing = format!("inet 10.254.0.1/8 vmbr0\ninet {second}/32 vmbr0\n");
             let fake = Fake::default().prints("ip addr show up", &listing);
-            check_migration_network(&fake.on(tree.root()), &node_with("")).unwrap()
+            check_migration_network(&fake.on(tree.root()), &node_with(""))
+                .unwrap()
+                .unwrap()
         };
 
         assert_eq!(findings_with("192.168.56.101"), []);
@@ -194,7 +212,9 @@ mod tests {
                 "/sys/class/net/vmbr0/bridge/vlan_filtering = {filtering}\n"
             ));
             let node = node_with("vlan_aware = true");
-            let findings = check_guest_vlans(&Fake::default().on(tree.root()), &node).unwrap();
+            let findings = check_guest_vlans(&Fake::default().on(tree.root()), &node)
+                .unwrap()
+                .unwrap();
             assert_eq!(findings.len(), wanted, "{findings:?}");
         }
     }
@@ -203,7 +223,9 @@ mod tests {
     fn a_guests_vlan_without_its_bridge_is_a_finding() {
         let tree = Tree::from_text("/sys/class/net/vmbr30/brif/bond0.30/\n");
         let node = node_with("vlan = 20\nguest_vlans = [30, 40]");
-        let findings = check_guest_vlans(&Fake::default().on(tree.root()), &node).unwrap();
+        let findings = check_guest_vlans(&Fake::default().on(tree.root()), &node)
+            .unwrap()
+            .unwrap();
 
         assert_eq!(findings.len(), 1, "{findings:?}");
         assert!(findings[0].message.contains("vmbr40 on bond0.40"));

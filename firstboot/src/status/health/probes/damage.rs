@@ -5,14 +5,19 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use cias_host::system::{Sysroot, System};
-use cias_host::{logging, quote};
+use cias_host::{logging, mounts, quote, text};
 use cias_platform::programs::quiet_runner;
+use cias_platform::storage::MOOSEFS_MOUNT_POINT;
+use cias_status_page::format::count_of;
+use cias_status_page::problem::{FindingKind, Problem};
+use cias_status_page::promises::PromiseState;
 
-use super::finding::{Finding, FindingKind, REPAIR_COMMAND};
-use super::node_report::CheckContext;
+use super::ProbedNode;
 use crate::cluster::peers::ClusterPeer;
 use crate::services::moosefs::file_health::{self, FileSearch};
 use crate::services::moosefs::file_users;
+
+pub(crate) const MISSING_CHUNKS_PROBLEM: &str = "missing-chunks";
 
 const MAX_NAMED_FILES: usize = 20;
 
@@ -27,39 +32,60 @@ pub(super) fn excuse(disconnected: &[ClusterPeer], is_counting: bool) -> Option<
 
 /// The findings for `missing` chunks. Without an [`excuse`], their files count as damaged.
 pub(super) fn findings(
-    root: &Sysroot,
-    node: &CheckContext,
+    system: &System,
+    node: &ProbedNode,
     missing: u64,
     excuse: Option<&str>,
-) -> Vec<Finding> {
+) -> Vec<Problem> {
     let timeout = node.pace.response_timeout();
-    let files = affected_files(root, timeout * 3 / 4);
+    let root = &system.root;
+    // A thread that hangs in the mount would keep the collector from ending.
+    let files = if mounts::is_responsive(system, MOOSEFS_MOUNT_POINT, timeout / 2) {
+        affected_files(root, timeout * 3 / 4)
+    } else {
+        Vec::new()
+    };
     let guests = file_users::readable_guests(root, timeout / 4);
 
     let mut findings = Vec::new();
     for (file, count) in &files {
         let label = file_users::file_label(file, &guests);
+        let id = format!("{MISSING_CHUNKS_PROBLEM}:{}", text::line(file));
         findings.push(if let Some(excuse) = excuse {
             let message = format!("{label} waits for {count} of its chunks: {excuse}");
-            node.finding(FindingKind::Chunks, message)
+            Problem::of_kind(FindingKind::Chunks, id, message)
         } else {
             let message = format!(
                 "{label} is damaged: there is no valid copy of {count} of its chunks, and whatever uses those hangs"
             );
-            node.finding(FindingKind::Chunks, message)
-                .with_remedy(format!("{REPAIR_COMMAND} {}", quote::argument(file)))
+            Problem::of_kind(FindingKind::Chunks, id, message)
+                .with_command(format!("cias repair {}", quote::argument(file)))
         });
     }
 
     let unnamed = missing.saturating_sub(files.iter().map(|(_, count)| count).sum());
     if unnamed > 0 {
         let message = format!(
-            "{unnamed} chunks without a valid copy belong to files in the trash, or to files that are not named here: {}",
+            "files in the trash, or files that are not named here, have {} without a valid copy: {}",
+            count_of(unnamed, "chunk"),
             excuse.unwrap_or("`cias repair --dry-run` searches without a limit")
         );
-        findings.push(node.finding(FindingKind::Chunks, message));
+        findings.push(Problem::of_kind(
+            FindingKind::Chunks,
+            MISSING_CHUNKS_PROBLEM,
+            message,
+        ));
     }
+
+    let state = if excuse.is_some() {
+        PromiseState::Warning
+    } else {
+        PromiseState::Failed
+    };
     findings
+        .into_iter()
+        .map(|it| it.with_state(state))
+        .collect()
 }
 
 /// The files that are found in time, each with its number of missing chunks. The search has a

@@ -2,11 +2,10 @@
 //! rings. None of them can write, so a restart cannot lose a history. Does no I/O.
 
 use cias_platform::cluster::ClusterStack;
+use cias_status_page::problem::{FindingKind, Fix, Problem};
 
 use super::{ExaminedNode, ReportingNode};
-use crate::diagnostics::doctor::finding::{Finding, FindingKind};
-use crate::diagnostics::doctor::fix::Fix;
-use crate::diagnostics::doctor::node_report::PmxcfsState;
+use crate::status::health::examination::node_report::PmxcfsState;
 
 /// A finding for each node outside the Master's ring, if nothing but the split explains that there
 /// is no quorum.
@@ -14,7 +13,7 @@ pub(super) fn split_findings(
     stack: &dyn ClusterStack,
     nodes: &[ExaminedNode],
     answered: &[ReportingNode],
-) -> Option<Vec<Finding>> {
+) -> Option<Vec<Problem>> {
     // Every node's doctor must choose the same ring, also without a Master.
     let (anchor, anchor_report) = answered
         .iter()
@@ -45,20 +44,19 @@ pub(super) fn split_findings(
         let name = &node.peer.name;
         let is_in_ring = anchor_report.online.contains(name) && report.online.contains(anchor_name);
         if name != anchor_name && !is_in_ring {
-            findings
-                .push(Finding::new(FindingKind::NoQuorum, name, &message).with_fix(Fix::EndSplit));
+            findings.push(
+                Problem::of_node(FindingKind::NoQuorum, name, &message).with_fix(Fix::EndSplit),
+            );
         }
     }
     (!findings.is_empty()).then_some(findings)
 }
 
-impl Finding {
-    /// Whether any of the `findings` says that the node `me` should restart corosync to end a split.
-    pub(crate) fn is_split_off(findings: &[Self], me: &str) -> bool {
-        findings
-            .iter()
-            .any(|finding| finding.node == me && finding.fix == Some(Fix::EndSplit))
-    }
+/// Whether any of the `findings` says that the node `me` should restart corosync to end a split.
+pub(crate) fn is_split_off(findings: &[Problem], me: &str) -> bool {
+    findings
+        .iter()
+        .any(|finding| finding.node == me && finding.fix == Some(Fix::EndSplit))
 }
 
 #[cfg(test)]
@@ -72,10 +70,7 @@ mod tests {
 
     #[test]
     fn the_nodes_outside_the_masters_ring_restart() {
-        assert_eq!(
-            summary_for(SPLIT),
-            "a NoQuorum EndSplit | a Silent cias remove c"
-        );
+        assert_eq!(summary_for(SPLIT), "a NoQuorum EndSplit | a Silent -");
         assert_eq!(
             summary_for("outvoted sees=a, outvoted sees=b"),
             "b NoQuorum EndSplit"
@@ -98,9 +93,6 @@ mod tests {
 
         let tree = Tree::from_text("");
         cias_platform::testing::mark_as_pve9(&tree.root());
-        assert!(!Finding::is_split_off(
-            &findings_on(&tree.root(), SPLIT),
-            "a"
-        ));
+        assert!(!is_split_off(&findings_on(&tree.root(), SPLIT), "a"));
     }
 }

@@ -3,20 +3,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use anyhow::Result;
 use cias_election::master::guest_lease::Heartbeat;
-use cias_host::system::{Sysroot, System};
+use cias_host::system::Sysroot;
 use cias_host::wait::within;
 use cias_platform::guests::local::VM_PID_DIR;
 use cias_platform::guests::settings::GuestSettings;
 use cias_platform::guests::{GuestKind, local};
 use cias_platform::pmxcfs;
+use cias_status_page::problem::{FindingKind, Problem};
 use serde::{Deserialize, Serialize};
 
 use super::compare::ExaminedNode;
-use super::finding::{Finding, FindingKind};
-use super::node_report::CheckContext;
-use crate::master::elector::view::{ElectorView, FailoverReport};
+use crate::master::elector::view::ElectorView;
+use crate::status::health::probes::frozen::describe_frozen;
 
 /// How long `/etc/pve` may take to say who owns a guest.
 const PMXCFS_LOOKUP_TIMEOUT: Duration = Duration::from_millis(400);
@@ -89,7 +88,7 @@ pub fn owner(root: &Sysroot, kind: GuestKind, id: u32) -> Option<String> {
 pub(crate) fn running_twice(
     examined: &[ExaminedNode],
     owner: impl Fn(GuestKind, u32) -> Option<String>,
-) -> Vec<Finding> {
+) -> Vec<Problem> {
     let mut findings = Vec::new();
     for kind in GuestKind::ALL {
         let mut hosts: BTreeMap<u32, Vec<&str>> = BTreeMap::new();
@@ -105,6 +104,9 @@ pub(crate) fn running_twice(
         }
 
         for (id, nodes) in hosts.into_iter().filter(|(_, nodes)| nodes.len() > 1) {
+            let problem = |message| {
+                Problem::of_kind(FindingKind::RunsTwice, format!("runs-twice:{id}"), message)
+            };
             let twice = format!(
                 "guest {id} RUNS TWICE, on {}, which destroys a shared disk",
                 nodes.join(" and ")
@@ -113,7 +115,7 @@ pub(crate) fn running_twice(
             else {
                 let message =
                     format!("{twice}: end all copies but one at once, then check its file systems");
-                findings.push(Finding::new(FindingKind::RunsTwice, nodes[0], message));
+                findings.push(problem(message).on(nodes[0]));
                 continue;
             };
 
@@ -126,55 +128,21 @@ pub(crate) fn running_twice(
                 GuestKind::Lxc => format!("lxc-stop -n {id} --kill"),
             };
             for node in nodes.iter().filter(|node| **node != owner) {
-                findings.push(
-                    Finding::new(FindingKind::RunsTwice, node, &message).with_remedy(&remedy),
-                );
+                findings.push(problem(message.clone()).on(node).with_command(&remedy));
             }
         }
     }
     findings
 }
 
-/// Names this node's frozen guests, and why they are frozen.
-#[expect(clippy::unnecessary_wraps, reason = "the signature of every check")]
-pub(crate) fn check_frozen_guests(system: &System, node: &CheckContext) -> Result<Vec<Finding>> {
-    let Some(view) =
-        ElectorView::read_last(&system.root).filter(|view| !view.fencing.frozen.is_empty())
-    else {
-        return Ok(Vec::new());
-    };
-
-    let reason = if view.is_fresh() {
-        FailoverReport::read_last(&system.root)
-            .stays_frozen
-            .unwrap_or_else(|| "the Master is being asked".to_owned())
-    } else {
-        "its election daemon has stopped".to_owned()
-    };
-    Ok(vec![node.finding(
-        FindingKind::Frozen,
-        describe_frozen(&view.fencing.frozen, &reason),
-    )])
-}
-
 /// The finding about frozen guests for a node of release 0.1.0, which does not report them.
-pub(crate) fn frozen_by_heartbeat(node: &str, heartbeat: &Heartbeat) -> Option<Finding> {
+pub(crate) fn frozen_by_heartbeat(node: &str, heartbeat: &Heartbeat) -> Option<Problem> {
     let frozen = heartbeat.frozen_guests();
     if frozen.is_empty() {
         return None;
     }
     let message = describe_frozen(&frozen, "`cias status` there shows why");
-    Some(Finding::new(FindingKind::Frozen, node, message))
-}
-
-fn describe_frozen(guests: &BTreeSet<u32>, reason: &str) -> String {
-    let ids: Vec<String> = guests.iter().map(u32::to_string).collect();
-    let (noun, verb) = if ids.len() == 1 {
-        ("guest", "is")
-    } else {
-        ("guests", "are")
-    };
-    format!("{noun} {} {verb} FROZEN: {reason}", ids.join(", "))
+    Some(Problem::of_node(FindingKind::Frozen, node, message))
 }
 
 #[cfg(test)]
@@ -220,7 +188,7 @@ mod tests {
             );
             findings
                 .into_iter()
-                .map(|finding| (finding.node, finding.remedy))
+                .map(|finding| (finding.node, finding.command))
                 .collect()
         };
 

@@ -14,10 +14,9 @@ use cias_platform::guests::config;
 use cias_platform::pmxcfs;
 use cias_platform::pmxcfs::STORAGE_CFG;
 use cias_platform::storage::{self, MOOSEFS_MOUNT_POINT};
+use cias_status_page::problem::{FindingKind, Fix, Problem};
 
-use super::finding::{Finding, FindingKind};
-use super::fix::Fix;
-use super::node_report::CheckContext;
+use super::{Outcome, ProbedNode};
 use crate::services::moosefs::{detect, direct_io};
 use crate::state::journal;
 
@@ -118,11 +117,11 @@ fn moosefs_storages(root: &Sysroot) -> BTreeSet<String> {
 }
 
 /// A finding for each VM of this node that cannot start because of its cache mode.
-pub(super) fn check_drive_cache(system: &System, node: &CheckContext) -> Result<Vec<Finding>> {
+pub(super) fn check_drive_cache(system: &System, node: &ProbedNode) -> Result<Outcome> {
     let root = &system.root;
     let name = &node.identity.name;
     if detect::installed_dialect(root)?.is_none() || direct_io::is_supported(root)? {
-        return Ok(Vec::new());
+        return Ok(Some(Vec::new()));
     }
 
     let storages = moosefs_storages(root);
@@ -141,23 +140,23 @@ pub(super) fn check_drive_cache(system: &System, node: &CheckContext) -> Result<
             drives.join(", ")
         );
         findings.push(match lock {
-            None => node
-                .finding(FindingKind::Mount, message)
+            None => Problem::of_kind(FindingKind::Mount, format!("drive-cache:{id}"), message)
                 .with_fix(Fix::WriteThrough(id)),
-            Some(holder) => node.finding(
+            Some(holder) => Problem::of_kind(
                 FindingKind::Mount,
+                format!("drive-cache:{id}"),
                 format!(
                     "{message}; `cias doctor --fix` repairs that once its {holder} lock is gone"
                 ),
             ),
         });
     }
-    Ok(findings)
+    Ok(Some(findings))
 }
 
 /// Repairs the configuration of this node's VM `id`, under the lock that `qm set` takes. Unlike
 /// `qm set`, this leaves a running VM alone, and does not eject its CD.
-pub(super) fn set_writethrough(system: &System, id: u32) -> Result<()> {
+pub(crate) fn set_writethrough(system: &System, id: u32) -> Result<()> {
     let root = &system.root;
     let file = config::vm_config_file(&journal::read_identity(root)?.name, id);
 

@@ -4,12 +4,15 @@
 use anyhow::Result;
 use cias_host::system::System;
 use cias_site::hooks::HookScope;
+use cias_status_page::problem::{FindingKind, Problem};
 
-use super::finding::{Finding, FindingKind};
-use super::node_report::CheckContext;
+use super::{Outcome, ProbedNode};
 use crate::services::hooks::{self, HookState};
 
-pub(super) fn check(system: &System, node: &CheckContext) -> Result<Vec<Finding>> {
+pub(super) fn check(system: &System, node: &ProbedNode) -> Result<Outcome> {
+    if node.site.hooks.is_empty() {
+        return Ok(None);
+    }
     let mut findings = Vec::new();
     for status in hooks::statuses(&system.root, &node.site)? {
         let is_reported_here = match status.once_per {
@@ -23,8 +26,11 @@ pub(super) fn check(system: &System, node: &CheckContext) -> Result<Vec<Finding>
                 status.describe()
             );
             let remedy = format!("cias hook run {}", status.hook);
-            findings.push(node.finding(FindingKind::Hook, message).with_remedy(remedy));
+            findings.push(
+                Problem::of_kind(FindingKind::Hook, format!("hook:{}", status.hook), message)
+                    .with_command(remedy),
+            );
         }
     }
-    Ok(findings)
+    Ok(Some(findings))
 }

@@ -4,18 +4,17 @@
 //! votes. Does no I/O.
 
 use cias_platform::cluster::ClusterStack;
+use cias_status_page::problem::{FindingKind, Fix, Problem};
 
 use super::ReportingNode;
-use crate::diagnostics::doctor::finding::{Finding, FindingKind};
-use crate::diagnostics::doctor::fix::Fix;
-use crate::diagnostics::doctor::node_report::PmxcfsState;
+use crate::status::health::examination::node_report::PmxcfsState;
 
 /// The finding about `node`, if it lacks quorum because it has missed an edit.
 pub(super) fn outdated_conf_finding(
     stack: &dyn ClusterStack,
     node: &ReportingNode,
     all: &[ReportingNode],
-) -> Option<Finding> {
+) -> Option<Problem> {
     let (examined, report) = node;
     if !matches!(
         report.pmxcfs,
@@ -48,7 +47,7 @@ pub(super) fn outdated_conf_finding(
         "its {} has version {own}, and that of {source} has {newest}: it has missed a change, and cannot rejoin the cluster",
         stack.local_conf()
     );
-    let finding = Finding::new(FindingKind::OutdatedConf, &examined.peer.name, message);
+    let finding = Problem::of_node(FindingKind::OutdatedConf, &examined.peer.name, message);
     Some(finding.with_fix(Fix::FetchConfFrom(source.clone())))
 }
 
@@ -58,7 +57,7 @@ fn discarded_votes_finding(
     stack: &dyn ClusterStack,
     (examined, report): &ReportingNode,
     all: &[ReportingNode],
-) -> Option<Finding> {
+) -> Option<Problem> {
     if report.has_corosync_ended || report.false_quorum.is_some() {
         return None;
     }
@@ -76,25 +75,23 @@ fn discarded_votes_finding(
         observer.peer.name,
         stack.daemon()
     );
-    Some(Finding::new(FindingKind::OutdatedConf, name, message).with_fix(Fix::RestartCorosync))
+    Some(Problem::of_node(FindingKind::OutdatedConf, name, message).with_fix(Fix::RestartCorosync))
 }
 
-impl Finding {
-    /// Whether any of the `findings` says that only a restart of corosync gives the node `me` quorum.
-    pub(crate) fn needs_corosync_restart(findings: &[Self], me: &str) -> bool {
-        findings
-            .iter()
-            .any(|finding| finding.node == me && finding.fix == Some(Fix::RestartCorosync))
-    }
+/// Whether any of the `findings` says that only a restart of corosync gives the node `me` quorum.
+pub(crate) fn needs_corosync_restart(findings: &[Problem], me: &str) -> bool {
+    findings
+        .iter()
+        .any(|finding| finding.node == me && finding.fix == Some(Fix::RestartCorosync))
+}
 
-    /// The node from which the node `me` should fetch the cluster's configuration, if any of the
-    /// `findings` says so.
-    pub(crate) fn source_of_newer_conf<'a>(findings: &'a [Self], me: &str) -> Option<&'a str> {
-        findings.iter().find_map(|finding| match &finding.fix {
-            Some(Fix::FetchConfFrom(source)) if finding.node == me => Some(source.as_str()),
-            _ => None,
-        })
-    }
+/// The node from which the node `me` should fetch the cluster's configuration, if any of the
+/// `findings` says so.
+pub(crate) fn source_of_newer_conf<'a>(findings: &'a [Problem], me: &str) -> Option<&'a str> {
+    findings.iter().find_map(|finding| match &finding.fix {
+        Some(Fix::FetchConfFrom(source)) if finding.node == me => Some(source.as_str()),
+        _ => None,
+    })
 }
 
 #[cfg(test)]
@@ -124,7 +121,7 @@ mod tests {
         ] {
             let findings = findings_for(nodes);
             assert_eq!(
-                Finding::source_of_newer_conf(&findings, "a"),
+                source_of_newer_conf(&findings, "a"),
                 wanted,
                 "{nodes}: {findings:?}"
             );
@@ -147,7 +144,7 @@ mod tests {
         ] {
             let findings = findings_for(nodes);
             assert_eq!(
-                Finding::needs_corosync_restart(&findings, "a"),
+                needs_corosync_restart(&findings, "a"),
                 wanted,
                 "{nodes}: {findings:?}"
             );

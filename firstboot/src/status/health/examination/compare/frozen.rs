@@ -3,11 +3,10 @@
 
 use cias_platform::cluster::ClusterStack;
 use cias_platform::cluster::liveness::NotLive;
+use cias_status_page::problem::{FindingKind, Fix, Problem};
 
-use super::ReportingNode;
-use crate::diagnostics::doctor::finding::{Finding, FindingKind};
-use crate::diagnostics::doctor::fix::Fix;
-use crate::diagnostics::doctor::node_report::PmxcfsState;
+use super::{REBUILD_COMMAND, ReportingNode};
+use crate::status::health::examination::node_report::PmxcfsState;
 
 /// The finding about `node`, if its pmxcfs is frozen. `quorate` is a node whose quorum is credible.
 pub(super) fn frozen_pmxcfs_finding(
@@ -15,18 +14,18 @@ pub(super) fn frozen_pmxcfs_finding(
     node: &ReportingNode,
     all: &[ReportingNode],
     quorate: Option<&ReportingNode>,
-) -> Option<Finding> {
+) -> Option<Problem> {
     let (examined, report) = node;
     let name = &examined.peer.name;
     let daemon = stack.daemon();
-    let finding = |kind, message: &str| Finding::new(kind, name, message);
+    let finding = |kind, message: &str| Problem::of_node(kind, name, message);
 
     if let Some(observer) = contradicted_by(node, all) {
         let message = format!(
             "its /etc/pve shows quorum, but {observer} sees it offline: its {daemon} may have ended, and then its files are old"
         );
         return Some(
-            finding(FindingKind::PmxcfsBehind, &message).with_remedy(stack.start_advice()),
+            finding(FindingKind::PmxcfsBehind, &message).with_command(stack.start_advice()),
         );
     }
 
@@ -95,53 +94,51 @@ pub(super) fn contradicted_by<'a>(
         .map(|(other, _)| other.peer.name.as_str())
 }
 
-impl Finding {
-    /// Why corosync must not be restarted automatically on the node `me`, given all `findings` there.
-    pub(crate) fn obstacle_to_corosync_start(findings: &[Self], me: &str) -> Option<String> {
-        Self::obstacle_to_start(findings, me, |own| own.fix == Some(Fix::StartCorosync))
+/// Why corosync must not be restarted automatically on the node `me`, given all `findings` there.
+pub(crate) fn obstacle_to_corosync_start(findings: &[Problem], me: &str) -> Option<String> {
+    obstacle_to_start(findings, me, |own| own.fix == Some(Fix::StartCorosync))
+}
+
+/// The same for a pmxcfs that has died.
+pub(crate) fn obstacle_to_pmxcfs_start(findings: &[Problem], me: &str) -> Option<String> {
+    obstacle_to_start(findings, me, |own| {
+        own.kind == FindingKind::PmxcfsDown && own.fix.is_some()
+    })
+}
+
+/// Why the nodes may not share one history of `/etc/pve`.
+pub(crate) fn doubt_about_history(findings: &[Problem], me: &str) -> Option<String> {
+    let needs_rebuild = |finding: &Problem| finding.command.as_deref() == Some(REBUILD_COMMAND);
+    // A live node that cannot be asked may have a history of its own. A node that is off is
+    // reported on `me`.
+    let is_unexamined =
+        |finding: &Problem| finding.kind == FindingKind::Silent && finding.node != me;
+    let finding = findings
+        .iter()
+        .find(|finding| needs_rebuild(finding) || is_unexamined(finding))?;
+    Some(format!("{}: {}", finding.node, finding.message))
+}
+
+fn obstacle_to_start(
+    findings: &[Problem],
+    me: &str,
+    calls_for_start: fn(&Problem) -> bool,
+) -> Option<String> {
+    if let Some(doubt) = doubt_about_history(findings, me) {
+        return Some(doubt);
     }
 
-    /// The same for a pmxcfs that has died.
-    pub(crate) fn obstacle_to_pmxcfs_start(findings: &[Self], me: &str) -> Option<String> {
-        Self::obstacle_to_start(findings, me, |own| {
-            own.kind == FindingKind::PmxcfsDown && own.fix.is_some()
-        })
+    let own: Vec<&Problem> = findings
+        .iter()
+        .filter(|finding| finding.node == me)
+        .collect();
+    if own.iter().any(|finding| calls_for_start(finding)) {
+        return None;
     }
-
-    /// Why the nodes may not share one history of `/etc/pve`.
-    pub(crate) fn doubt_about_history(findings: &[Self], me: &str) -> Option<String> {
-        let needs_rebuild = |finding: &Self| finding.remedy.as_deref() == Some("cias rebuild");
-        // A live node that cannot be asked may have a history of its own. A node that is off is
-        // reported on `me`.
-        let is_unexamined =
-            |finding: &Self| finding.kind == FindingKind::Silent && finding.node != me;
-        let finding = findings
-            .iter()
-            .find(|finding| needs_rebuild(finding) || is_unexamined(finding))?;
-        Some(format!("{}: {}", finding.node, finding.message))
-    }
-
-    fn obstacle_to_start(
-        findings: &[Self],
-        me: &str,
-        calls_for_start: fn(&Self) -> bool,
-    ) -> Option<String> {
-        if let Some(doubt) = Self::doubt_about_history(findings, me) {
-            return Some(doubt);
-        }
-
-        let own: Vec<&Self> = findings
-            .iter()
-            .filter(|finding| finding.node == me)
-            .collect();
-        if own.iter().any(|finding| calls_for_start(finding)) {
-            return None;
-        }
-        Some(match own.first() {
-            Some(cause) => cause.message.clone(),
-            None => "the doctor finds no need".to_owned(),
-        })
-    }
+    Some(match own.first() {
+        Some(cause) => cause.message.clone(),
+        None => "the doctor finds no need".to_owned(),
+    })
 }
 
 #[cfg(test)]
@@ -210,7 +207,7 @@ mod tests {
             ),
             (
                 "unconnected hangs, unconnected hangs, off",
-                "a Silent cias remove c | a Slow - | b Slow -",
+                "a Silent - | a Slow - | b Slow -",
             ),
             ("quorate, quorate, unconnected hangs", "c Slow -"),
             (
@@ -247,10 +244,8 @@ mod tests {
                 Some("corosync.authkey"),
             ),
         ] {
-            let obstacle = Finding::obstacle_to_corosync_start(
-                &findings_for(&nodes.replace("DEAD", DEAD)),
-                "a",
-            );
+            let obstacle =
+                obstacle_to_corosync_start(&findings_for(&nodes.replace("DEAD", DEAD)), "a");
             assert_eq!(
                 obstacle.is_some(),
                 wanted.is_some(),
@@ -277,7 +272,7 @@ mod tests {
             ("down, quorate sees=bc, heard", false),
             ("quorate, quorate, down", false),
         ] {
-            let obstacle = Finding::obstacle_to_pmxcfs_start(&findings_for(nodes), "a");
+            let obstacle = obstacle_to_pmxcfs_start(&findings_for(nodes), "a");
             assert_eq!(obstacle.is_none(), is_restarted, "{nodes}: {obstacle:?}");
         }
     }

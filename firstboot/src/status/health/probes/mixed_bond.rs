@@ -7,15 +7,15 @@ use anyhow::Result;
 use cias_host::interfaces::{BOND, INTERFACES_FILE};
 use cias_host::system::System;
 use cias_machine::facts::ServerFacts;
+use cias_status_page::problem::{FindingKind, Problem};
 
-use super::finding::{Finding, FindingKind};
-use super::node_report::CheckContext;
-use crate::converge::bond;
-use crate::converge::bond::probe::NicProbe;
+use super::{Outcome, ProbedNode};
+use crate::cluster::bond;
+use crate::cluster::bond::probe::NicProbe;
 
 const ROUND_DURATION: Duration = Duration::from_millis(200);
 
-pub(super) fn check_mixed_bond(system: &System, node: &CheckContext) -> Result<Vec<Finding>> {
+pub(super) fn check_mixed_bond(system: &System, node: &ProbedNode) -> Result<Outcome> {
     let root = &system.root;
     let (strays, symptom) = if bond::is_active_backup(root) {
         (
@@ -36,13 +36,13 @@ pub(super) fn check_mixed_bond(system: &System, node: &CheckContext) -> Result<V
              check its cable and switch port, or take it out of the bond in {INTERFACES_FILE}, name it \
              in network.ports.except and reboot"
         );
-        node.finding(FindingKind::Network, message)
+        Problem::of_kind(FindingKind::Network, format!("mixed-bond:{nic}"), message)
     };
-    Ok(strays.iter().map(finding).collect())
+    Ok(Some(strays.iter().map(finding).collect()))
 }
 
 /// The NICs with a link that are not on the active NIC's network.
-fn probe_standby_nics(system: &System, node: &CheckContext) -> Result<Vec<String>> {
+fn probe_standby_nics(system: &System, node: &ProbedNode) -> Result<Vec<String>> {
     let root = &system.root;
     let Some(active) = bond::active_nic(root) else {
         return Ok(Vec::new());

@@ -1,0 +1,53 @@
+//! Accepts a warning, and takes that back.
+
+use anyhow::Result;
+use cias_host::outcome::ErrorClass;
+use cias_host::system::Sysroot;
+
+use crate::status::health::{self, acknowledged};
+
+/// `cias doctor --acknowledge`. Returns what was done.
+pub(crate) fn acknowledge(root: &Sysroot, id: &str) -> Result<String> {
+    root.require_root("cias doctor")?;
+    let mut ids = acknowledged::read(root)?;
+    if !ids.contains(id) {
+        let mut problems = super::run(root, false, true)?.findings;
+        // The page also shows what only this node's monitor tracks.
+        let tracked = health::read_fresh(root).unwrap_or_default();
+        problems.extend(tracked.results.into_iter().flat_map(|it| it.problems));
+        problems.extend(tracked.view);
+        problems.retain(|it| it.state.needs_attention());
+
+        let Some(problem) = problems.iter().find(|it| it.id == id) else {
+            return Err(ErrorClass::BadInput.error(format!(
+                "there is no warning {id:?}: `cias doctor` shows each with its id"
+            )));
+        };
+        if !problem.state.can_be_acknowledged() {
+            return Err(ErrorClass::Refused.error(format!(
+                "{id} is a failure, and only a warning can be acknowledged"
+            )));
+        }
+        // The examination has taken seconds.
+        ids = acknowledged::read(root)?;
+        ids.insert(id.to_owned());
+        acknowledged::write(root, &ids)?;
+    }
+    Ok(format!(
+        "{id} is acknowledged, until `cias doctor --unacknowledge {id}`"
+    ))
+}
+
+/// `cias doctor --unacknowledge`. Returns what was done.
+pub(crate) fn unacknowledge(root: &Sysroot, id: &str) -> Result<String> {
+    root.require_root("cias doctor")?;
+    let mut ids = acknowledged::read(root)?;
+    let was_acknowledged = ids.remove(id);
+    if !was_acknowledged {
+        return Err(ErrorClass::BadInput.error(format!(
+            "{id:?} is not among the acknowledged warnings, which are {ids:?}"
+        )));
+    }
+    acknowledged::write(root, &ids)?;
+    Ok(format!("{id} counts as a warning again"))
+}

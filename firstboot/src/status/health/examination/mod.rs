@@ -1,0 +1,210 @@
+//! An examination: all nodes report on themselves at the same time, and the node that asks compares
+//! their reports. The doctor prints the result, and the Master's probe `comparison` tracks it.
+
+pub(crate) mod compare;
+mod guests;
+pub(crate) mod node_report;
+mod site_file;
+pub(crate) mod wire;
+
+use anyhow::Result;
+use cias_host::parallel;
+use cias_host::system::{Sysroot, System};
+use cias_site::Site;
+use cias_status_page::problem::{FindingKind, Fix, Problem, UNREACHABLE_PROBLEM};
+use serde::{Deserialize, Serialize};
+
+use self::compare::ExaminedNode;
+use self::guests::RunningGuests;
+use self::node_report::{Extent, NodeReport};
+use super::probes::Pace;
+use crate::cluster::peers::{self, ClusterPeer};
+use crate::cluster::probe::ProbeResponder;
+use crate::cluster::remote;
+use crate::master::elector::view::{ElectorView, FailoverReport};
+use crate::state::waits::WaitRecord;
+use crate::state::{journal, pause};
+use crate::status::votes::missing_votes;
+
+/// The revision of the exchange between doctor and nodes. Release 0.1.0 sends none, which reads as
+/// 0.
+const PROTOCOL_REVISION: u32 = 2;
+
+/// What the doctor asks of a node.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum DoctorRequest {
+    #[serde(rename = "chart")]
+    Report {
+        pace: Pace,
+        tries_multicast: bool,
+        #[serde(default)]
+        revision: u32,
+        /// Releases up to 0.3.0 ignore this, and run all their checks.
+        #[serde(default)]
+        facts_only: bool,
+    },
+    Fix(Fix),
+    Membership,
+    LocalMembership,
+}
+
+pub(crate) struct Examination {
+    pub(crate) nodes: Vec<ExaminedNode>,
+    /// Causes come first. What only the comparison shows is here even if it is acknowledged.
+    pub(crate) findings: Vec<Problem>,
+}
+
+/// All nodes of the cluster. A node whose join was never complete knows only itself.
+pub(crate) fn known_nodes(root: &Sysroot) -> Result<Vec<ClusterPeer>> {
+    let identity = journal::read_identity(root)?;
+    let all = peers::all_or_warn(root);
+    Ok(if all.is_empty() {
+        vec![ClusterPeer {
+            name: identity.name,
+            address: identity.address,
+            keys: None,
+            in_maintenance: false,
+        }]
+    } else {
+        all
+    })
+}
+
+pub(crate) fn examine(
+    root: &Sysroot,
+    site: &Site,
+    pace: Pace,
+    extent: Extent,
+) -> Result<Examination> {
+    pause::ensure_not_paused(root)?;
+    // The Master examines every few minutes, and those commands do not belong in the log.
+    let runner = cias_platform::programs::quiet_runner();
+    let system = &System::new(root.clone(), &runner);
+    // A server without an identity cannot be examined, but it may know what it waits for.
+    let me =
+        journal::read_identity(root).map_err(|error| match WaitRecord::read(root).overdue {
+            Some(sentence) => error.context(sentence),
+            None => error,
+        })?;
+
+    let mut responder = None;
+    let stack = cias_platform::cluster::of(root);
+    if extent == Extent::ProbesAndMulticast
+        && let Some(group) = stack.multicast_group(&site.site.cluster_name)
+    {
+        match ProbeResponder::start(&site.secrets.key, group, me.address) {
+            Ok(started) => responder = Some(started),
+            Err(error) => log::debug!("multicast is not tested: {error:#}"),
+        }
+    }
+    let facts_only = extent == Extent::Facts;
+    let own_extent = if facts_only { extent } else { Extent::Probes };
+    let request = DoctorRequest::Report {
+        pace,
+        tries_multicast: responder.is_some(),
+        revision: PROTOCOL_REVISION,
+        facts_only,
+    };
+    let nodes = parallel::parallel_map(&known_nodes(root)?, 128, |peer| {
+        let report = if peer.name == me.name {
+            NodeReport::examine_this_node(root, site, pace, own_extent)
+        } else {
+            remote::call(system, peer, "consult", &request, pace.report_timeout())
+        };
+        complete_report(system, peer, report)
+    });
+
+    let mut findings = guests::running_twice(&nodes, |kind, id| guests::owner(root, kind, id));
+    findings.extend(compare::findings(root, &me.name, &nodes));
+    findings.extend(
+        members_without_vote(root)
+            .into_iter()
+            .filter(|finding| !compare::is_in_maintenance(&nodes, &finding.node)),
+    );
+    findings.sort_by_key(|finding| finding.kind);
+
+    // The monitor knows what becomes of a lost node's guests.
+    let view = super::read_fresh(root).unwrap_or_default().view;
+    for lost in findings
+        .iter_mut()
+        .filter(|it| it.name() == UNREACHABLE_PROBLEM)
+    {
+        if let Some(tracked) = view.iter().find(|it| it.id == lost.id) {
+            lost.message.clone_from(&tracked.message);
+        }
+    }
+    Ok(Examination { nodes, findings })
+}
+
+/// Adds what this node knows of `peer` to the `report` that has just come from there.
+fn complete_report(
+    system: &System,
+    peer: &ClusterPeer,
+    mut report: Result<NodeReport>,
+) -> ExaminedNode {
+    let root = &system.root;
+    let clock_offset = match (&report, node_report::read_clock(system)) {
+        (Ok(report), Ok(own_time)) => report.time - own_time,
+        _ => 0,
+    };
+
+    // Read the view afterwards, because the node may have died just before.
+    let view = ElectorView::read_fresh(root);
+    let is_heard = view
+        .as_ref()
+        .is_some_and(|view| view.is_reachable(&peer.name));
+    let guests = guests_of(root, &peer.name, report.as_mut().ok(), view.as_ref());
+    ExaminedNode {
+        peer: peer.clone(),
+        report: report.map_err(|error| format!("{error:#}")),
+        clock_offset,
+        is_heard,
+        guests,
+    }
+}
+
+/// The guests that run on a node. Its heartbeat stands in if the node does not answer or is of
+/// release 0.1.0. The report of such an old node also gets the finding about frozen guests.
+fn guests_of(
+    root: &Sysroot,
+    node: &str,
+    report: Option<&mut NodeReport>,
+    view: Option<&ElectorView>,
+) -> RunningGuests {
+    if let Some(guests) = report.as_ref().and_then(|report| report.guests.clone()) {
+        return guests;
+    }
+    let Some((_, heartbeat)) =
+        view.and_then(|view| view.heartbeats().find(|(status, _)| status.name == node))
+    else {
+        return RunningGuests::default();
+    };
+
+    if let Some(report) = report {
+        report
+            .findings
+            .extend(guests::frozen_by_heartbeat(node, heartbeat));
+    }
+    RunningGuests::from_heartbeat(root, heartbeat)
+}
+
+/// The members without a vote, as the election daemon of this node sees them. That includes nodes
+/// of release 0.1.0. A node that is off has a finding of its own.
+fn members_without_vote(root: &Sysroot) -> Vec<Problem> {
+    let Some(view) = ElectorView::read_fresh(root) else {
+        return Vec::new();
+    };
+    let missing = missing_votes(&view, &FailoverReport::read_last(root))
+        .into_iter()
+        .filter(|vote| vote.is_heard);
+    missing
+        .map(|vote| {
+            Problem::of_node(
+                FindingKind::NoVote,
+                &vote.node,
+                format!("it has no vote, as {}: {}", vote.reason, vote.remedy),
+            )
+        })
+        .collect()
+}

@@ -1,0 +1,42 @@
+//! Reports recovery bundles that are out of date, and a recovery that is not finished.
+
+use anyhow::Result;
+use cias_host::system::System;
+use cias_status_page::problem::{FindingKind, Problem, RECOVERY_PROBLEM};
+use cias_status_page::promises::PromiseState;
+
+use super::{Outcome, ProbedNode};
+use crate::services::moosefs::mount_point::is_moosefs_mounted;
+use crate::services::recovery::hold::{self, RECOVERING_MARKER};
+use crate::services::recovery::status;
+
+pub(super) fn check_bundles(system: &System, node: &ProbedNode) -> Result<Outcome> {
+    let mut messages = status::problems(&system.root)?;
+    if system.root.try_exists(RECOVERING_MARKER)? {
+        messages.push(format!(
+            "it writes no recovery bundles until `cias recover` on {} has finished",
+            node.site.describe_founder()
+        ));
+    }
+    Ok(Some(Vec::from_iter(super::joined(
+        FindingKind::Disk,
+        "bundle",
+        &messages,
+    ))))
+}
+
+/// Finds that `MooseFS` is kept off this node's disks until the site is recovered.
+#[expect(clippy::unnecessary_wraps, reason = "the signature of every probe")]
+pub(super) fn check_hold(system: &System, node: &ProbedNode) -> Result<Outcome> {
+    if is_moosefs_mounted(&system.root) {
+        return Ok(Some(Vec::new()));
+    }
+    let problem = |reason| {
+        Problem::of_kind(FindingKind::Mount, RECOVERY_PROBLEM, reason)
+            .with_state(PromiseState::Failed)
+            .with_command("cias recover --dry-run")
+    };
+    Ok(Some(Vec::from_iter(
+        hold::explanation(&system.root, &node.site).map(problem),
+    )))
+}

@@ -1,0 +1,284 @@
+//! The checks of disks, mounts and `MooseFS`.
+
+use anyhow::Result;
+use cias_host::system::{Sysroot, System};
+use cias_host::wait::within;
+use cias_host::{mounts, parallel};
+use cias_platform::guests::volume::NAS_MOUNT_DIR;
+use cias_platform::storage::MOOSEFS_MOUNT_POINT;
+use cias_status_page::format::count_of;
+use cias_status_page::problem::{FindingKind, Fix, Problem};
+use cias_status_page::promises::PromiseState;
+
+use super::{Outcome, ProbedNode};
+use crate::cluster::{mismatch, peers};
+use crate::master::elector::view::ElectorView;
+use crate::services::disks;
+use crate::services::moosefs::chunks::MetadataClient;
+use crate::services::moosefs::daemon::MfsDaemon;
+use crate::services::moosefs::{detect, diskless, history, old_mount, rival};
+use crate::services::recovery::hold;
+use crate::state::role::is_voting;
+
+/// Where `MooseFS` and each NAS are mounted now.
+pub(crate) fn shared_mounts(root: &Sysroot) -> Vec<String> {
+    mounts::all(root)
+        .into_iter()
+        .map(|mount| mount.point)
+        .filter(|point| point == MOOSEFS_MOUNT_POINT || point.starts_with(NAS_MOUNT_DIR))
+        .collect()
+}
+
+/// The finding has the kind `Mount`, because doctors of earlier releases must be able to read it.
+#[expect(clippy::unnecessary_wraps, reason = "the signature of every probe")]
+pub(super) fn check_packages(system: &System, _: &ProbedNode) -> Result<Outcome> {
+    Ok(Some(
+        mismatch::explanation(&system.root)
+            .map(|why| Problem::of_kind(FindingKind::Mount, "packages", why))
+            .into_iter()
+            .collect(),
+    ))
+}
+
+pub(super) fn check_barriers(system: &System, _: &ProbedNode) -> Result<Outcome> {
+    let warnings = disks::barriers::warnings(&system.root)?;
+    let problem = super::joined(FindingKind::Disk, "barriers", &warnings);
+    Ok(Some(Vec::from_iter(
+        problem.map(|it| it.with_command("cias run")),
+    )))
+}
+
+pub(super) fn check_drivers(system: &System, _: &ProbedNode) -> Result<Outcome> {
+    let warnings = disks::driver::warnings(&system.root)?;
+    let problem = super::joined(FindingKind::Disk, "disk-driver", &warnings);
+    Ok(Some(Vec::from_iter(problem.map(|it| {
+        it.with_command("cias maintenance on && reboot")
+    }))))
+}
+
+/// The problem with this `id`, if the mount at `point` does not answer.
+fn find_hang(system: &System, node: &ProbedNode, point: &str, id: &str) -> Option<Problem> {
+    if mounts::is_responsive(system, point, node.pace.response_timeout()) {
+        return None;
+    }
+    let message = format!(
+        "{point} does not answer, and all that use it wait; the remedy acts if another node reads it, and loses what is not yet written"
+    );
+    Some(
+        Problem::of_kind(FindingKind::Mount, id, message)
+            .with_command("cias watch mounts; cias watch mounts --later 3"),
+    )
+}
+
+#[expect(clippy::unnecessary_wraps, reason = "the signature of every probe")]
+pub(super) fn check_nas_mounts(system: &System, node: &ProbedNode) -> Result<Outcome> {
+    let mut points = shared_mounts(&system.root);
+    points.retain(|point| point != MOOSEFS_MOUNT_POINT);
+    let hangs = parallel::parallel_map(&points, 32, |point| {
+        find_hang(system, node, point, &format!("mount:{point}"))
+    });
+    Ok(Some(hangs.into_iter().flatten().collect()))
+}
+
+#[expect(clippy::unnecessary_wraps, reason = "the signature of every probe")]
+pub(super) fn check_old_mount(system: &System, _: &ProbedNode) -> Result<Outcome> {
+    let problem = |warning| Problem::of_kind(FindingKind::Mount, "old-mount", warning);
+    Ok(Some(Vec::from_iter(
+        old_mount::warning(&system.root).map(problem),
+    )))
+}
+
+/// Gives the doctor the cause of failing writes, under their id.
+pub(super) fn check_moosefs_mount(system: &System, node: &ProbedNode) -> Result<Outcome> {
+    let root = &system.root;
+    let problem = if shared_mounts(root)
+        .iter()
+        .any(|it| it == MOOSEFS_MOUNT_POINT)
+    {
+        find_hang(system, node, MOOSEFS_MOUNT_POINT, super::WRITE_PROBE)
+    } else if detect::installed_dialect(root)?.is_none()
+        || hold::explanation(root, &node.site).is_some()
+    {
+        None
+    } else {
+        let message = format!(
+            "{MOOSEFS_MOUNT_POINT} is not mounted, so that guests with a disk there do not start"
+        );
+        Some(
+            Problem::of_kind(FindingKind::Mount, super::WRITE_PROBE, message)
+                .with_command("cias run"),
+        )
+    };
+    Ok(Some(Vec::from_iter(
+        problem.map(|it| it.with_state(PromiseState::Failed)),
+    )))
+}
+
+/// Compares the metalogger with the metadata server's version of some seconds ago, which the
+/// elector knows.
+pub(super) fn check_metalogger(system: &System, node: &ProbedNode) -> Result<Outcome> {
+    let root = &system.root;
+    if detect::is_turned_off_in(root, &node.site) {
+        return Ok(Some(Vec::new()));
+    }
+    let Some(view) = ElectorView::read_fresh(root).filter(|view| view.leader().is_some()) else {
+        return Ok(Some(Vec::new()));
+    };
+
+    let behind = view
+        .status
+        .position
+        .version
+        .saturating_sub(history::metalogger_version(root));
+    let problem = match MfsDaemon::Metalogger.pid(root) {
+        None => "does not run".to_owned(),
+        Some(_)
+            if behind > 0
+                && history::HistoryLabel::read(root)?.term == view.status.position.history =>
+        {
+            format!("is {} behind", count_of(behind, "change"))
+        }
+        Some(_) => return Ok(Some(Vec::new())),
+    };
+
+    Ok(Some(vec![
+        Problem::of_kind(
+            FindingKind::Metalogger,
+            "metalogger",
+            format!("its metalogger {problem}: a takeover has one copy less to choose from"),
+        )
+        .with_fix(Fix::Metalogger),
+    ]))
+}
+
+#[expect(clippy::unnecessary_wraps, reason = "the signature of every probe")]
+pub(super) fn check_kept_out_chunkserver(system: &System, _: &ProbedNode) -> Result<Outcome> {
+    let finding = |why| {
+        Problem::of_kind(FindingKind::RivalChunks, "rival-chunks", why)
+            .with_command("cias rival-chunks")
+    };
+    Ok(Some(
+        rival::quarantine_warning(&system.root)
+            .map(finding)
+            .into_iter()
+            .collect(),
+    ))
+}
+
+/// Only the Master runs this check, for all nodes.
+pub(crate) fn check_chunks(system: &System, node: &ProbedNode) -> Result<Outcome> {
+    let root = &system.root;
+    if !node.is_master || detect::installed_dialect(root)?.is_none() {
+        return Ok(Some(Vec::new()));
+    }
+
+    let server = MetadataClient::at_vip(root, &node.site)?;
+    let query = move || {
+        let usage = server.usage()?;
+        let is_counting = server.is_counting_chunks()?;
+        anyhow::Ok((usage, is_counting, server.chunk_matrix(true)?))
+    };
+    let Some(Ok((usage, is_counting, matrix))) = within(node.pace.response_timeout(), query) else {
+        // The recovery has a probe of its own.
+        if MfsDaemon::Master.pid(root).is_none() && hold::explanation(root, &node.site).is_some() {
+            return Ok(Some(Vec::new()));
+        }
+        let message = "the metadata server does not answer, and all of MooseFS waits; if that lasts, end it, and it is restored from its log";
+        let remedy = match MfsDaemon::Master.pid(root) {
+            Some(pid) => format!("kill -KILL {pid}"),
+            None => "cias run".to_owned(),
+        };
+        return Ok(Some(vec![
+            Problem::of_kind(FindingKind::MetadataServer, "metadata-server", message)
+                .with_command(remedy),
+        ]));
+    };
+
+    let mut disconnected = peers::all(root)?;
+    disconnected.retain(|peer| {
+        usage
+            .iter()
+            .any(|server| server.address == peer.address && !server.is_connected)
+    });
+    let missing = matrix.missing();
+
+    // A node that is off has a finding of its own.
+    let view = ElectorView::read_fresh(root);
+    let mut findings = Vec::new();
+    if usage.iter().all(|server| !server.is_connected) && diskless::is_diskless(root) {
+        findings.push(Problem::of_kind(
+            FindingKind::Chunks,
+            "diskless",
+            diskless::DISKLESS_WARNING,
+        ));
+    }
+    for peer in &disconnected {
+        let is_off = view
+            .as_ref()
+            .is_some_and(|view| is_voting(root) && !view.is_reachable(&peer.name));
+        if !is_off {
+            let message = "its chunkserver is away, and with it the copies on its data disks";
+            findings.push(
+                Problem::of_node(FindingKind::Chunks, &peer.name, message).with_command("cias run"),
+            );
+        }
+    }
+
+    if missing > 0 {
+        let excuse = super::damage::excuse(&disconnected, is_counting);
+        findings.extend(super::damage::findings(
+            system,
+            node,
+            missing,
+            excuse.as_deref(),
+        ));
+    }
+    Ok(Some(findings))
+}
+
+#[cfg(test)]
+mod tests {
+    use cias_host::testing::Tree;
+    use cias_host::testing::cluster::put;
+    use cias_platform::programs::Fake;
+
+    use super::super::Pace;
+    use super::*;
+    use crate::services::moosefs::detect::tests::dpkg_status;
+    use crate::services::moosefs::dialect::ALL_DIALECTS;
+
+    #[test]
+    fn a_server_that_waits_for_a_recovery_is_not_told_to_mount() {
+        let tree = Tree::from_text(
+            "/etc/pve/local -> nodes/a\n/etc/fstab = UUID=1 /data/disk1 ext4 defaults 0 0\n\
+             /data/disk1/0A/chunk_000000000000000A_00000001.mfs = data\n",
+        );
+        let root = tree.root();
+        put(
+            &root.path("/var/lib/dpkg/status"),
+            dpkg_status(ALL_DIALECTS[0], "1.6.27-5"),
+        );
+        let site = cias_site::testing::example_site();
+        let node = ProbedNode {
+            identity: site.founder_identity(None),
+            site: site.into(),
+            is_setting_up: false,
+            is_master: true,
+            pace: Pace::Quick,
+        };
+        let advice = || {
+            let fake = Fake::default();
+            let checks = [check_moosefs_mount, super::super::recovery::check_hold];
+            let findings = checks.map(|check| check(&fake.on(tree.root()), &node).unwrap());
+            let text = serde_json::to_string(&findings).unwrap();
+            ["cias run", "cias recover"].map(|command| text.contains(command))
+        };
+        assert_eq!(advice(), [true, false]);
+
+        put(
+            &root.path("/data/disk1/cias-recovery/0123456789abcdef/bundle"),
+            "x",
+        );
+        assert_eq!(advice(), [false, true]);
+    }
+}
