@@ -1,4 +1,5 @@
-//! Whether each guest of this node has a backup from its last scheduled time, or a later one.
+//! Whether each guest of this node has, on each storage of its jobs, a backup from the last
+//! scheduled time or a later one.
 //!
 //! A guest owes no backup for a time before it, or its job, existed. So each node keeps a record on
 //! `/etc/pve` of the local time up to which its guests owe none, where their next node finds it. A
@@ -11,19 +12,24 @@ use anyhow::{Context, Result};
 use cias_host::runner::Command;
 use cias_host::system::{Sysroot, System};
 use cias_platform::backup_jobs::JobOptions;
-use cias_platform::backup_server::ServerBackup;
+use cias_platform::backup_server::{self, PBS_TYPE, ServerBackup};
 use cias_platform::cluster::liveness;
 use cias_platform::guests::list::GuestList;
+use cias_platform::guests::volume::LOCAL_STORAGE_PATH;
 use cias_platform::guests::{BACKUP_PROGRAM, GuestKind, config};
 use cias_platform::pmxcfs::{self, cias::OWED_BACKUPS_DIR};
+use cias_platform::storage::Storage;
 use cias_status_page::promises::{Problem, PromiseState};
 use serde::{Deserialize, Serialize};
 
 use super::calendar::{Schedule, format_local_time};
 use super::{Outcome, ProbedNode, pending, warning};
+use crate::services::backup::archive_names;
 use crate::services::backup::stop_mode::{covers, enabled_jobs};
-use crate::services::backup::{archive_names, site_storage};
 use crate::services::moosefs::daemon::services_were_stopped;
+
+/// Stands for the target of a job that names no storage.
+const DEFAULT_STORAGE: &str = "";
 
 /// How long cron or pvescheduler may take to start a job.
 const START_SECONDS: u64 = 15;
@@ -34,9 +40,51 @@ const MAX_RUN_SECONDS: u64 = 24 * 3600;
 /// The monitor keeps the deadline. A process that waits for a mount cannot be killed.
 const LIST_TIMEOUT: Duration = Duration::from_hours(24);
 
+/// A backup that is dated further ahead was made under a wrong clock. The end of summer time puts
+/// the local time back by this much.
+const MAX_SECONDS_AHEAD: u64 = 3600;
+
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct GuestAccount {
-    /// Those of the guest's jobs. A new schedule counts from when it is first seen.
+    /// All storages together, which is all that release 0.3.0 reads and writes.
+    #[serde(flatten)]
+    total: StorageAccount,
+    #[serde(default)]
+    storages: BTreeMap<String, StorageAccount>,
+}
+
+impl GuestAccount {
+    fn new(storages: BTreeMap<String, StorageAccount>) -> Self {
+        let all = || storages.values();
+        let total = StorageAccount {
+            schedules: all().flat_map(|it| it.schedules.clone()).collect(),
+            since: all().map(|it| it.since).max().unwrap_or_default(),
+            owed: all().filter_map(|it| it.owed).min(),
+        };
+        Self { total, storages }
+    }
+
+    /// The account of a storage whose jobs have these `schedules`.
+    fn of_storage(&self, storage: &str, schedules: &BTreeSet<String>) -> StorageAccount {
+        if !self.storages.is_empty() || !schedules.is_subset(&self.total.schedules) {
+            return self.storages.get(storage).cloned().unwrap_or_default();
+        }
+        // A record of 0.3.0 does not say which job owes the backup, but that follows from `since`.
+        StorageAccount {
+            schedules: schedules.clone(),
+            since: self.total.since,
+            owed: self
+                .total
+                .owed
+                .filter(|_| *schedules == self.total.schedules),
+        }
+    }
+}
+
+/// What one guest owes to one storage.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct StorageAccount {
+    /// The schedules of the jobs. A new schedule counts from when it is first seen.
     schedules: BTreeSet<String>,
     /// The local time after which due times count.
     since: u64,
@@ -46,7 +94,7 @@ struct GuestAccount {
 
 type Accounts = BTreeMap<u32, GuestAccount>;
 
-impl GuestAccount {
+impl StorageAccount {
     fn add_due_time(&mut self, schedules: BTreeSet<String>, now: u64) {
         if self.schedules != schedules {
             self.schedules = schedules;
@@ -54,6 +102,7 @@ impl GuestAccount {
         }
         // The clock may have been far ahead.
         self.since = self.since.min(now);
+        self.owed.take_if(|due| *due > now);
 
         let due = self.schedules.iter().filter_map(|text| {
             Schedule::parse(text)?.last_due(self.since, now.saturating_sub(START_SECONDS))
@@ -146,7 +195,7 @@ fn inherited_account(root: &Sysroot, id: u32) -> Result<GuestAccount> {
     }
     Ok(accounts
         .into_iter()
-        .max_by_key(|it| it.since)
+        .max_by_key(|it| it.total.since)
         .unwrap_or_default())
 }
 
@@ -157,9 +206,9 @@ struct BackupSearch<'a> {
     now: u64,
     /// Read just before `now`, so that no backup seems older than it is.
     utc_now: u64,
-    /// The files of each storage that was listed.
+    /// The files of each directory that was listed.
     listings: BTreeMap<String, Vec<String>>,
-    server_backups: Option<Vec<ServerBackup>>,
+    server_backups: BTreeMap<String, Vec<ServerBackup>>,
     is_backup_running: Option<bool>,
 }
 
@@ -175,7 +224,7 @@ impl<'a> BackupSearch<'a> {
             now: seconds_of(now),
             utc_now,
             listings: BTreeMap::new(),
-            server_backups: None,
+            server_backups: BTreeMap::new(),
             is_backup_running: None,
         })
     }
@@ -186,12 +235,45 @@ impl<'a> BackupSearch<'a> {
         id: u32,
         jobs: &[&JobOptions],
         account: &mut GuestAccount,
+    ) -> Result<Vec<Problem>> {
+        let mut schedules: BTreeMap<&str, BTreeSet<String>> = BTreeMap::new();
+        for job in jobs {
+            schedules
+                .entry(storage_of(job))
+                .or_default()
+                .insert(job["schedule"].clone());
+        }
+        let has_several = schedules.len() > 1;
+
+        let mut problems = Vec::new();
+        let mut storages = BTreeMap::new();
+        for (storage, schedules) in schedules {
+            let mut owing = account.of_storage(storage, &schedules);
+            owing.add_due_time(schedules, self.now);
+            if let Some(mut problem) = self.check_storage(kind, id, storage, &mut owing)? {
+                if has_several && storage != DEFAULT_STORAGE {
+                    problem.id = format!("{}:{storage}", problem.id);
+                }
+                problems.push(problem);
+            }
+            storages.insert(storage.to_owned(), owing);
+        }
+        *account = GuestAccount::new(storages);
+        Ok(problems)
+    }
+
+    fn check_storage(
+        &mut self,
+        kind: GuestKind,
+        id: u32,
+        storage: &str,
+        account: &mut StorageAccount,
     ) -> Result<Option<Problem>> {
-        account.add_due_time(
-            jobs.iter().map(|job| job["schedule"].clone()).collect(),
-            self.now,
-        );
         let problem_id = format!("backup:{id}");
+        let (target, option) = match storage {
+            DEFAULT_STORAGE => ("the default storage", String::new()),
+            _ => (storage, format!(" --storage {storage}")),
+        };
 
         let Some(due) = account.owed else {
             let is_understood = account
@@ -199,7 +281,7 @@ impl<'a> BackupSearch<'a> {
                 .iter()
                 .any(|it| Schedule::parse(it).is_some());
             let message = format!(
-                "the backups of guest {id} are not checked: CIAS does not understand their schedule"
+                "the backups of guest {id} to {target} are not checked: CIAS does not understand their schedule"
             );
             return Ok(
                 (!is_understood).then(|| Problem::new(PromiseState::Unknown, problem_id, message))
@@ -209,7 +291,7 @@ impl<'a> BackupSearch<'a> {
         // Asked first, so that a backup which ends meanwhile is found.
         let is_running = self.now < due + MAX_RUN_SECONDS && self.poll_is_backup_running();
         if let Some(newest) = self
-            .newest_backup(kind, id, jobs)?
+            .newest_backup(kind, id, storage)?
             .filter(|time| *time >= due)
         {
             account.since = account.since.max(newest);
@@ -221,15 +303,14 @@ impl<'a> BackupSearch<'a> {
         if is_running {
             return Ok(Some(pending(
                 problem_id,
-                format!("guest {id} is getting its backup of {due}"),
+                format!("guest {id} is getting its backup of {due} to {target}"),
             )));
         }
-        let storage = jobs.first().map_or("local", |job| storage_of(job));
         let message = format!(
-            "guest {id} has missed its backup of {due}: the task log of Proxmox VE may show why"
+            "guest {id} has missed its backup of {due} to {target}: the task log of Proxmox VE may show why"
         );
         Ok(Some(warning(problem_id, message).with_command(format!(
-            "{BACKUP_PROGRAM} {id} --mode snapshot --storage {storage}"
+            "{BACKUP_PROGRAM} {id} --mode snapshot{option}"
         ))))
     }
 
@@ -245,43 +326,58 @@ impl<'a> BackupSearch<'a> {
             .get_or_insert_with(|| !root.find_processes(is_backup).is_empty())
     }
 
-    /// The local time of the guest's newest backup, by vzdump's log or by the jobs' storages.
-    fn newest_backup(
-        &mut self,
-        kind: GuestKind,
-        id: u32,
-        jobs: &[&JobOptions],
-    ) -> Result<Option<u64>> {
-        let mut newest = self.logged_backup(id).max(self.backup_on_server(kind, id));
-        for job in jobs {
-            let names = self.list(storage_of(job))?;
-            let archives = archive_names::finished_archives(names, kind, id);
-            let time = archives
-                .first()
-                .and_then(|name| archive_names::time_as_utc(name));
-            newest = newest.max(time.map(seconds_of));
+    /// The local time of the guest's newest backup on the storage `name`.
+    fn newest_backup(&mut self, kind: GuestKind, id: u32, name: &str) -> Result<Option<u64>> {
+        let mut times = Vec::new();
+        let storages = config::read_storages(&self.system.root)?;
+        let storage = storages.get(name);
+        let directory = match name {
+            DEFAULT_STORAGE | "local" if storage.is_none() => Some(LOCAL_STORAGE_PATH),
+            _ => storage.and_then(Storage::directory),
+        };
+
+        if storage.is_some_and(|it| it.kind == PBS_TYPE) {
+            times = self.backups_on_server(kind, id, name);
+        } else if name == DEFAULT_STORAGE || (storage.is_some() && directory.is_none()) {
+            // Only vzdump knows where such a backup goes.
+            times.extend(self.logged_backup(id, ""));
         }
-        Ok(newest)
+        if let Some(directory) = directory {
+            let dumps = format!("{}/dump", directory.trim_end_matches('/'));
+            times.extend(self.logged_backup(id, &format!("'{dumps}/")));
+            for archive in archive_names::finished_archives(self.list(&dumps)?, kind, id) {
+                times.extend(archive_names::time_as_utc(archive).map(seconds_of));
+            }
+        }
+        times.retain(|time| *time <= self.now + MAX_SECONDS_AHEAD);
+        Ok(times.into_iter().max())
     }
 
-    /// The local time of the guest's newest backup on the site's backup server. One that cannot be
-    /// reached offers no backup.
-    fn backup_on_server(&mut self, kind: GuestKind, id: u32) -> Option<u64> {
-        let list = || site_storage::server_backups(self.system).unwrap_or_default();
-        let backups = self.server_backups.get_or_insert_with(list).iter();
-        let newest = backups
+    /// The local times of the guest's backups on a backup server. One that cannot be reached offers
+    /// none, and has its own finding.
+    fn backups_on_server(&mut self, kind: GuestKind, id: u32, storage: &str) -> Vec<u64> {
+        let list = || backup_server::list(self.system.runner, storage).unwrap_or_default();
+        let backups = self
+            .server_backups
+            .entry(storage.to_owned())
+            .or_insert_with(list);
+        backups
+            .iter()
             .filter(|it| it.kind == kind && it.guest == id)
-            .map(|it| it.time)
-            .max()?;
-        (seconds_of(newest) + self.now).checked_sub(self.utc_now)
+            .filter_map(|it| (seconds_of(it.time) + self.now).checked_sub(self.utc_now))
+            .collect()
     }
 
-    /// vzdump keeps the log of each guest's last backup, which is all that a backup server leaves here.
-    fn logged_backup(&self, id: u32) -> Option<u64> {
+    /// When the guest's last backup has finished, if its log names `target`. A hook script may have
+    /// moved the archive away.
+    fn logged_backup(&self, id: u32, target: &str) -> Option<u64> {
         let root = &self.system.root;
         let finished_at = |kind| {
             let log = format!("/var/log/{BACKUP_PROGRAM}/{kind}-{id}.log");
-            root.read_trimmed(&log)?.find("Finished Backup of VM")?;
+            let text = root.read_trimmed(&log)?;
+            if !text.contains("Finished Backup of VM") || !text.contains(target) {
+                return None;
+            }
             let age = root
                 .path(&log)
                 .metadata()
@@ -299,27 +395,20 @@ impl<'a> BackupSearch<'a> {
     }
 
     /// A child process lists the storage, which may hang. One that cannot be read offers no backup.
-    fn list(&mut self, storage: &str) -> Result<&[String]> {
-        if !self.listings.contains_key(storage) {
-            let root = &self.system.root;
-            let mut names = Vec::new();
-            if let Some(directory) = config::read_storages(root)?
-                .get(storage)
-                .and_then(|it| it.directory())
-            {
-                let list =
-                    Command::new("ls").arg(root.path(directory).join("dump").display().to_string());
-                let output = self.system.runner.output(&list.timeout(LIST_TIMEOUT))?;
-                names.extend(output.stdout.lines().map(str::to_owned));
-            }
-            self.listings.insert(storage.to_owned(), names);
+    fn list(&mut self, directory: &str) -> Result<&[String]> {
+        if !self.listings.contains_key(directory) {
+            let list =
+                Command::new("ls").arg(self.system.root.path(directory).display().to_string());
+            let output = self.system.runner.output(&list.timeout(LIST_TIMEOUT))?;
+            let names = output.stdout.lines().map(str::to_owned).collect();
+            self.listings.insert(directory.to_owned(), names);
         }
-        Ok(&self.listings[storage])
+        Ok(&self.listings[directory])
     }
 }
 
 fn storage_of(job: &JobOptions) -> &str {
-    job.get("storage").map_or("local", String::as_str)
+    job.get("storage").map_or(DEFAULT_STORAGE, String::as_str)
 }
 
 fn seconds_of(time: SystemTime) -> u64 {
@@ -337,10 +426,7 @@ mod tests {
 
     #[test]
     fn a_backup_that_another_node_has_sent_to_the_backup_server_counts() {
-        let tree = Tree::from_text(
-            "/etc/pve/storage.cfg = pbs: pbs\n\
-             /etc/pve/priv/cias/backup-jobs.json = {\"cias-guests\": {\"storage\": \"pbs\"}}\n",
-        );
+        let tree = Tree::from_text("/etc/pve/storage.cfg = pbs: pbs\n");
         let hour_ago =
             humantime::format_rfc3339_seconds(SystemTime::now() - Duration::from_hours(1));
         let runner = Pve9Fake::default()
@@ -352,9 +438,47 @@ mod tests {
         let system = System::new(tree.root(), &runner);
 
         let mut search = BackupSearch::new(&system).unwrap();
-        let newest = search.newest_backup(GuestKind::Vm, 101, &[]).unwrap();
+        let newest = search.newest_backup(GuestKind::Vm, 101, "pbs").unwrap();
         assert_eq!((search.now - newest.unwrap()) / 3600, 1);
-        assert_eq!(search.newest_backup(GuestKind::Vm, 102, &[]).unwrap(), None);
+        assert_eq!(
+            search.newest_backup(GuestKind::Vm, 102, "pbs").unwrap(),
+            None
+        );
+    }
+
+    #[test]
+    fn a_backup_on_one_storage_does_not_settle_another_also_in_a_record_of_0_3_0() {
+        let tree = Tree::from_text(
+            "/etc/pve/storage.cfg = dir: near\\n\tpath /near\\n\\ndir: far\\n\tpath /far\n\
+             /var/log/vzdump/qemu-101.log = creating archive '/near/dump/x.vma'\\nFinished Backup of VM 101\n",
+        );
+        let runner = Fake::default().prints("date", "2026-01-16T04:00:00Z\n");
+        let system = System::new(tree.root(), &runner);
+        let [near, far] = [("near", "03:00"), ("far", "02:00")].map(|(storage, schedule)| {
+            JobOptions::from([
+                ("storage".into(), storage.into()),
+                ("schedule".into(), schedule.into()),
+            ])
+        });
+        let mut record =
+            r#"{"101":{"schedules":["02:00","03:00"],"since":1768478400,"owed":null}}"#.to_owned();
+
+        for _ in 0..2 {
+            let mut accounts: Accounts = serde_json::from_str(&record).unwrap();
+            let account = accounts.get_mut(&101).unwrap();
+            let mut search = BackupSearch::new(&system).unwrap();
+            let problems = search
+                .check_guest(GuestKind::Vm, 101, &[&near, &far], account)
+                .unwrap();
+            assert!(
+                problems.iter().map(|it| &it.id).eq(["backup:101:far"]),
+                "{problems:?}"
+            );
+            record = serde_json::to_string(&accounts).unwrap();
+        }
+
+        let as_0_3_0: BTreeMap<u32, StorageAccount> = serde_json::from_str(&record).unwrap();
+        assert_eq!(as_0_3_0[&101].owed, Some(1_768_528_800));
     }
 
     #[test]
@@ -371,6 +495,11 @@ mod tests {
             ("01-16T09:00", "01:00", "01_16-08_00_00.vma", false),
             ("01-16T12:00", "10:00", "", false),
             ("01-17T10:01", "10:00", "01_16-08_00_00.vma", true),
+            ("01-17T10:02", "10:00", "01_17-10_00_00.vma", false),
+            // The clock is ahead for a moment.
+            ("06-01T12:00", "10:00", "", true),
+            ("01-17T10:03", "10:00", "", false),
+            ("01-18T10:01", "10:00", "06_01-12_00_00.vma", true),
         ] {
             let runner = Fake::default()
                 .prints("date", &format!("2026-{now}:00Z\n"))
@@ -383,7 +512,7 @@ mod tests {
                 .check_guest(GuestKind::Vm, 101, &[&job], &mut account)
                 .unwrap();
             assert_eq!(
-                problem.map(|it| it.state),
+                problem.first().map(|it| it.state),
                 is_missed.then_some(PromiseState::Warning),
                 "{now}"
             );
