@@ -117,7 +117,7 @@ pub fn dispatch(cli: Cli) -> Result<()> {
 }
 
 fn status(root: &Sysroot, json: bool, is_verbose: bool) -> Result<()> {
-    let status = NodeStatus::read(root)?;
+    let status = NodeStatus::read(root)?.with_guests(root);
     let summary = StatusSummary::of(&status);
     print_coloured(
         json,

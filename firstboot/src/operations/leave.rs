@@ -6,8 +6,8 @@ use cias_host::files;
 use cias_host::outcome::ErrorClass;
 use cias_platform::cluster::members::{self, Members};
 use cias_platform::cluster::{conf, durability, ha_fencing, stack};
-use cias_platform::init;
 use cias_platform::pmxcfs::synthetic::LOCK_TIMEOUT;
+use cias_platform::{fencing, init};
 
 use super::evacuate::{self, Evacuation};
 use super::forget::remove_keys;
@@ -57,7 +57,8 @@ pub fn run(
             evacuate::finish_earlier_moves(local_node)?;
         }
         let evacuation = Evacuation::plan(local_node, true, shown)?;
-        let drain_plan = drain::plan(local_node)?;
+        let mut drain_plan = drain::plan(local_node)?;
+        drain_plan.follow_ups.extend(end_of_failover(local_node)?);
         let mut plan = evacuation.plan.clone();
         plan.append(drain_plan.clone());
         plan.append(last_step);
@@ -95,6 +96,30 @@ pub(super) fn plan_for_guests(local_node: &LocalNode) -> Result<Plan> {
     }
     require_others_can_carry_on(local_node)?;
     Ok(Evacuation::plan(local_node, true, None)?.guests)
+}
+
+/// Says so if the cluster has the votes for failover now, and lacks them with one node less.
+pub(super) fn end_of_failover(local_node: &LocalNode) -> Result<Option<String>> {
+    let network = &local_node.site.network;
+    let cluster = conf::read_shared(local_node.root)?;
+
+    let mut missing = Vec::new();
+    if network.witness.is_none() {
+        missing.push("a witness");
+    }
+    let has_qdevice = network.qdevice.is_some() || cluster.qdevice_votes > 0;
+    if !has_qdevice && !fencing::of(local_node.root).fences_guests() {
+        missing.push("a QDevice");
+    }
+
+    let remedy = match cluster.nodes.len() {
+        2 if missing.is_empty() => "add a node".to_owned(),
+        3 if !missing.is_empty() => format!("add a node, or {}", missing.join(" and ")),
+        _ => return Ok(None),
+    };
+    Ok(Some(format!(
+        "this ends failover, because too few votes remain to restart the guests of a failed node: {remedy}"
+    )))
 }
 
 /// Such a copy may be a guest's newest, and would leave with the server.

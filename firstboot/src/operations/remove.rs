@@ -58,6 +58,10 @@ pub fn run(
         plan.steps.push(format!(
             "{name} is taken out of the cluster, and no other server gets its address"
         ));
+        if state == LedgerState::Member {
+            plan.follow_ups
+                .extend(super::leave::end_of_failover(local_node)?);
+        }
     }
     if !confirm(confirmation, &plan, name)? {
         return Ok(plan);

@@ -4,6 +4,7 @@
 mod announcement;
 pub(crate) mod banner;
 pub(crate) mod collector;
+mod guests;
 pub(crate) mod health;
 pub mod install_announcer;
 pub(crate) mod page;
@@ -87,6 +88,12 @@ pub struct NodeStatus {
     /// Why the nodes cannot be listed.
     #[serde(rename = "nodes_hidden")]
     pub(crate) nodes_error: Option<String>,
+    /// All guests of the cluster; `None` unless [`Self::with_guests`] has read them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) guests: Option<Vec<guests::GuestRow>>,
+    /// Why the guests cannot be listed, although the nodes can.
+    #[serde(rename = "guests_hidden", skip_serializing_if = "Option::is_none")]
+    pub(crate) guests_error: Option<String>,
     /// The URL of this node's status page; `None` if it serves none, or has no address.
     #[serde(rename = "status_page")]
     pub(crate) status_page_url: Option<String>,
@@ -184,6 +191,12 @@ impl NodeStatus {
             status.warnings.push(DISKLESS_WARNING.to_owned());
         }
 
+        let site_maintenance = site_maintenance::read(root);
+        if let Err(error) = &site_maintenance {
+            let warning = format!("failover may be suspended: {error:#}");
+            status.warnings.push(warning);
+        }
+
         let (mut nodes, nodes_error) = match nodes::read(root) {
             Ok(nodes) => (nodes, None),
             Err(error) => (Vec::new(), Some(format!("{error:#}"))),
@@ -216,7 +229,7 @@ impl NodeStatus {
         Ok(Self {
             agent,
             votes,
-            site_maintenance: site_maintenance::is_active(root),
+            site_maintenance: site_maintenance.unwrap_or(false),
             update_problem,
             health: health::read_fresh(root).ok().map(|health| health.results),
             vip,
@@ -277,10 +290,26 @@ impl NodeStatus {
             agent: None,
             nodes: Vec::new(),
             nodes_error: None,
+            guests: None,
+            guests_error: None,
             status_page_url: None,
             web_urls: Vec::new(),
             wan_urls: Vec::new(),
         }
+    }
+
+    /// Adds the guests, which costs a read of each one's configuration.
+    #[must_use]
+    pub(crate) fn with_guests(mut self, root: &Sysroot) -> Self {
+        // Whoever cannot list the nodes cannot read the guests either.
+        if self.nodes.is_empty() {
+            return self;
+        }
+        match guests::read(root) {
+            Ok(guests) => self.guests = Some(guests),
+            Err(error) => self.guests_error = Some(format!("{error:#}")),
+        }
+        self
     }
 
     /// Marks the status as stopped if there is a `reason`.

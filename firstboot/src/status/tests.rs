@@ -455,3 +455,11 @@ fn an_unreadable_maintenance_marker_is_not_taken_for_absent() {
         "{text}"
     );
 }
+
+#[test]
+fn an_unreadable_marker_of_a_site_maintenance_is_a_warning() {
+    let tree = cias_host::testing::Tree::from_text("/dev/null = x\n");
+    let root = tree.root().hiding("/var/lib/cias/site-maintenance");
+    let text = NodeStatus::read(&root).unwrap().to_text(false);
+    assert!(text.contains("failover may be suspended"), "{text}");
+}

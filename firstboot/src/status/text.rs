@@ -1,11 +1,11 @@
-//! The text of `cias status`: the verdict, the table of nodes, this node's state, and the URLs.
+//! The text of `cias status`: the verdict, the nodes, the guests, this node's state, and the URLs.
 
 use cias_host::clock;
 use cias_host::text::{line, message};
 
 use super::summary::StatusSummary;
 use super::votes::ElectionStatus;
-use super::{NodeStatus, OverallState, VipStatus, health};
+use super::{NodeStatus, OverallState, VipStatus, guests, health};
 use crate::cluster::nodes;
 use crate::state::journal::StageRecord;
 
@@ -16,9 +16,14 @@ impl NodeStatus {
             Some(error) => vec![format!("nodes: {error}")],
             None => nodes::table(&self.nodes, is_verbose, clock::unix_now()),
         };
+        let guests = match &self.guests_error {
+            Some(error) => vec![format!("guests: {error}")],
+            None => guests::lines(self.guests.as_deref().unwrap_or_default()),
+        };
         let mut paragraphs = vec![
             paragraph(&[StatusSummary::of(self).line()]),
             paragraph(&table),
+            paragraph(&guests),
             self.setup_text(is_verbose) + &paragraph(&self.service_lines(is_verbose)),
             paragraph(&self.url_lines()),
         ];

@@ -11,5 +11,6 @@ mod planner;
 mod tests;
 
 pub use inventory::{Guest, GuestState, Inventory, TargetNode};
+pub use placement::objection;
 pub use plan::{GuestMove, Intent, MoveMethod, Plan, Refusal};
 pub use planner::{plan, replan};

@@ -75,7 +75,8 @@ impl<'a> Placement<'a> {
     }
 }
 
-fn objection(guest: &Guest, name: &str, node: &TargetNode) -> Option<String> {
+/// Why the node `name` cannot take a guest, however much memory it has.
+pub fn objection(guest: &Guest, name: &str, node: &TargetNode) -> Option<String> {
     if let Some(storage) = guest.storages.intersection(&node.missing_storages).next() {
         return Some(format!("its storage {storage} is not available on {name}"));
     }

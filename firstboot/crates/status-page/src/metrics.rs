@@ -276,6 +276,19 @@ fn write_guests(writer: &mut GaugeWriter, snapshot: &Snapshot) -> fmt::Result {
         writer.sample(&labels, u8::from(guest.state == GuestState::Running))?;
     }
 
+    writer.begin(
+        "guest_failover",
+        "1 for what becomes of a guest without its node.",
+    )?;
+    for guest in &snapshot.guests {
+        let vmid = guest.id.to_string();
+        let failover = &guest.failover;
+        let mut labels = vec![("vmid", &*vmid), ("outcome", failover.outcome.as_str())];
+        labels.extend(failover.cause.as_deref().map(|text| ("cause", text)));
+        labels.extend(failover.remedy.as_deref().map(|text| ("remedy", text)));
+        writer.sample(&labels, 1)?;
+    }
+
     if snapshot.sources.backups.is_none() {
         return Ok(());
     }

@@ -20,6 +20,7 @@ use crate::readings::{
     NodeReading, PageSettings, Reading, monotonic_ms,
 };
 use crate::snapshot::{Event, Storage};
+use crate::survival::SurvivalReading;
 use crate::timeline::merge_events;
 
 pub(crate) const NODE_REPORT_PATH: &str = "/peer/node.json";
@@ -56,6 +57,7 @@ pub(crate) struct NodeReport {
     /// for probes of the redundancy.
     #[serde(default)]
     cluster_probes: BTreeSet<String>,
+    survival: Option<Reading<SurvivalReading>>,
     storage: Option<Reading<Storage>>,
     backups: Option<Reading<BackupsReading>>,
     doctor: Option<Reading<DoctorReading>>,
@@ -79,6 +81,7 @@ impl NodeReport {
             disks: Reading::read_last(root),
             health,
             cluster_probes,
+            survival: Reading::read_last(root),
             storage: Reading::read_last(root),
             backups: Reading::read_last(root),
             doctor: Reading::read_last(root),
@@ -100,6 +103,7 @@ pub(crate) struct ReportedNode {
 pub(crate) struct Reports {
     /// The nodes that have answered in the last round, by name.
     pub(crate) nodes: BTreeMap<String, ReportedNode>,
+    pub(crate) survival: Option<Reading<SurvivalReading>>,
     pub(crate) storage: Option<Reading<Storage>>,
     pub(crate) backups: Option<Reading<BackupsReading>>,
     pub(crate) doctor: Option<Reading<DoctorReading>>,
@@ -110,6 +114,7 @@ impl Reports {
     /// Adds a report that has just arrived, and returns the name of its node.
     pub(crate) fn add(&mut self, report: NodeReport) -> Option<String> {
         let shift_ms = monotonic_ms().saturating_sub(report.now_ms);
+        keep_newer(&mut self.survival, shifted(report.survival, shift_ms));
         keep_newer(&mut self.storage, shifted(report.storage, shift_ms));
         keep_newer(&mut self.backups, shifted(report.backups, shift_ms));
         keep_newer(&mut self.doctor, shifted(report.doctor, shift_ms));
@@ -339,6 +344,7 @@ mod tests {
     #[test]
     fn a_readings_age_does_not_depend_on_the_senders_clock() {
         let report = |now_ms: i64, age_ms: i64, missing_chunks| NodeReport {
+            survival: None,
             now_ms,
             node: None,
             disks: None,

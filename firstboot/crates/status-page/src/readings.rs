@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::promises::HealthReading;
 use crate::snapshot::{Disk, Election, Event, Finding, Freshness, GuestType, Link, Setup, Storage};
+use crate::survival::SurvivalReading;
 
 /// Every user may read this directory, so no reading may hold a secret.
 pub const READINGS_DIR: &str = "/run/cias/status-page";
@@ -202,6 +203,7 @@ published! {
     ElectionReading: "election.json", Duration::from_secs(10);
     ClusterReading: "cluster.json", Duration::from_secs(20);
     GuestsReading: "guests.json", Duration::from_mins(1);
+    SurvivalReading: "survival.json", Duration::from_mins(1);
     Storage: "storage.json", Duration::from_mins(1);
     BackupsReading: "backups.json", Duration::from_mins(20);
     DoctorReading: "doctor.json", Duration::from_mins(20);

@@ -8,6 +8,7 @@ use std::net::Ipv4Addr;
 use serde::{Deserialize, Serialize};
 
 use crate::promises::{Promise, PromiseState};
+use crate::survival::GuestSurvival;
 
 /// Raised when a field is removed or changes its meaning.
 pub const SNAPSHOT_SCHEMA: u32 = 1;
@@ -238,6 +239,9 @@ pub struct Guest {
     pub state: GuestState,
     /// When the newest finished archive was written; `None` if none is known.
     pub last_backup: Option<u64>,
+    /// What becomes of the guest without its node.
+    #[serde(default)]
+    pub failover: GuestSurvival,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

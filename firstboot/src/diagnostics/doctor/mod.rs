@@ -248,7 +248,7 @@ pub fn run(root: &Sysroot, should_fix: bool, is_patient: bool) -> Result<Diagnos
         let site = installed::load(root)?;
 
         let mut diagnosis = examine_at_pace(root, &site, pace, Extent::ProbesAndMulticast)?;
-        diagnosis.notes.extend(notes::collect(root, &site, pace));
+        diagnosis.notes.extend(notes::collect(root, pace));
         if should_fix {
             fix_all(system, &site, pace, &mut diagnosis)?;
         }

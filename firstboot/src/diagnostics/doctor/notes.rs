@@ -1,39 +1,24 @@
-//! Says where the administrator's own choices leave flushed writes or guests unprotected.
+//! Says where the administrator's own choices leave flushed writes unprotected.
 //! These are no faults, so they cause no mail and leave the exit code alone.
 
 use std::path::Path;
 
 use cias_host::system::Sysroot;
 use cias_host::wait::within;
-use cias_platform::fencing;
 use cias_platform::guests::config::GuestConfig;
 use cias_platform::storage::MOOSEFS_MOUNT_POINT;
-use cias_site::Site;
 
-use crate::master::guests::ha_resources;
 use crate::services::moosefs::detect::{self, MooseFsOrigin};
 use crate::services::moosefs::file_users;
 use crate::services::recovery::settings::RecoveryRecord;
 use crate::status::health::probes::Pace;
 
-pub(super) fn collect(root: &Sysroot, site: &Site, pace: Pace) -> Vec<String> {
+pub(super) fn collect(root: &Sysroot, pace: Pace) -> Vec<String> {
     [
         unprotected_writes(root, pace),
-        guests_outside_ha(root, site, pace),
         kept_chunks(root, pace),
     ]
     .concat()
-}
-
-fn guests_outside_ha(root: &Sysroot, site: &Site, pace: Pace) -> Vec<String> {
-    if fencing::of(root).fences_guests() {
-        return Vec::new();
-    }
-    let root = root.clone();
-    let site = site.clone();
-    // An `/etc/pve` that fails or hangs is a finding.
-    let describe = move || ha_resources::describe_left_out(&root, &site).unwrap_or_default();
-    within(pace.response_timeout() / 5, describe).unwrap_or_default()
 }
 
 /// A note until the administrator has accepted a recovery.

@@ -221,7 +221,7 @@ impl AbsenceTracker {
     }
 }
 
-fn last_heard_as<'v>(view: &'v ElectorView, name: &str) -> Option<&'v ElectionPeer> {
+pub(super) fn last_heard_as<'v>(view: &'v ElectorView, name: &str) -> Option<&'v ElectionPeer> {
     let peers = view.peers.values().filter(|peer| peer.status.name == name);
     peers.max_by_key(|peer| peer.last_heard)
 }

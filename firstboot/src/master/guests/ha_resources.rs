@@ -12,18 +12,18 @@ use cias_platform::fencing::ha_status::HaStatus;
 use cias_platform::guests::config::{self, GuestConfig};
 use cias_platform::guests::ha::{self, HaResource};
 use cias_platform::guests::settings::GuestSettings;
-use cias_platform::guests::volume::Volume;
+use cias_platform::guests::volume::VolumeRole;
 use cias_platform::guests::{GuestKind, local};
 use cias_platform::pmxcfs::{self, cias::HA_RESOURCES_DIR};
 use cias_site::Site;
 use nix::fcntl::Flock;
 
-use crate::notify::{self, Event, event::EventKind};
+use super::outlook::{Obstacle, ObstacleKind};
 use crate::services::backup::stop_mode::StopModeJobs;
 use crate::services::gateway;
 
 /// With fewer votes, the loss of one node would make the others fence themselves.
-const MIN_VOTES: u32 = 3;
+pub(super) const MIN_VOTES: u32 = 3;
 
 const UUID_OPTION: &str = "uuid=";
 
@@ -69,28 +69,62 @@ fn decide(guest: GuestFacts) -> Option<ResourceChange> {
     }
 }
 
-/// Whether a guest starts at boot, and could start on any node.
-fn can_restart_elsewhere(guest: &GuestConfig) -> bool {
-    guest.starts_at_boot
-        && !guest.is_bound_to_node
-        && guest.passthrough_keys.is_empty()
-        && !guest.volumes.iter().any(Volume::is_local)
+/// What a guest needs that only its node has. A start ignores unused disks, and creates a missing
+/// cloud-init image (docs/dev/facts-pve-9.md 7).
+pub(super) fn tie_to_node(guest: &GuestConfig) -> Option<Obstacle> {
+    let local = |role| guest.volumes_with_role(role).find(|it| it.is_local());
+    let keys = [&guest.passthrough_keys[..], &guest.binding_keys].concat();
+
+    let (cause, remedy) = if let Some(disk) = local(VolumeRole::Disk) {
+        (
+            format!("{} ({}) is only on its node", disk.key, disk.name),
+            "move that to shared storage",
+        )
+    } else if !keys.is_empty() {
+        (
+            format!(
+                "it uses a device or path of its node in {}",
+                keys.join(", ")
+            ),
+            "remove that from the guest",
+        )
+    } else {
+        let cd = local(VolumeRole::Cd)?;
+        (
+            format!("the CD in {} ({}) is only on its node", cd.key, cd.name),
+            "eject it, or use an image on shared storage",
+        )
+    };
+    Some(Obstacle::new(ObstacleKind::Setting, cause, remedy))
+}
+
+/// Why a guest's configuration does not qualify for HA.
+pub(super) fn exclusion(guest: &GuestConfig) -> Option<Obstacle> {
+    let tie = tie_to_node(guest);
+    if tie.is_some() || guest.starts_at_boot {
+        return tie;
+    }
+    Some(Obstacle::new(
+        ObstacleKind::Setting,
+        "\"Start at boot\" is off",
+        "turn that option on",
+    ))
 }
 
 fn is_eligible(site: &Site, gateway: Option<u32>, votes: u32, guest: &GuestConfig) -> bool {
     let wants_ha = site.guests.restarts_elsewhere() && votes >= MIN_VOTES;
     // The gateway VM follows the Master instead.
     let is_gateway = gateway == Some(guest.id);
-    wants_ha && !is_gateway && can_restart_elsewhere(guest)
+    wants_ha && !is_gateway && exclusion(guest).is_none()
 }
 
 /// Says which setting of a guest of `node` HA would override, if any.
-fn describe_conflict(
+pub(super) fn conflict(
     root: &Sysroot,
     jobs: &StopModeJobs,
     node: &str,
     guest: &GuestConfig,
-) -> Result<Option<String>> {
+) -> Result<Option<Obstacle>> {
     let &GuestConfig { id, kind, .. } = guest;
     let settings = GuestSettings::read(root, kind, &kind.config_file(node, id))?;
     let effect = if let Some(startup) = settings.get("startup") {
@@ -100,32 +134,27 @@ fn describe_conflict(
     } else {
         return Ok(None);
     };
-    Ok(Some(format!(
-        "guest {id} is left out of HA, which would {effect}: it is not restarted if its node fails"
+    Ok(Some(Obstacle::new(
+        ObstacleKind::Setting,
+        format!("it is left out of HA, which would {effect}"),
+        format!("remove that setting, or run `ha-manager add {id}` if failover matters more"),
     )))
 }
 
-/// A sentence for each guest of the cluster that only a conflict keeps out of HA.
-pub(crate) fn describe_left_out(root: &Sysroot, site: &Site) -> Result<Vec<String>> {
-    let cluster = conf::read_shared(root)?;
-    let gateway = gateway::recorded_vm(root, site)?;
-    let resources = ha::resources(root)?;
-    let jobs = StopModeJobs::read(root)?;
+/// Whether this guest of `node` has been a resource, and is not added again.
+pub(super) fn was_removed_by_hand(root: &Sysroot, node: &str, guest: &GuestConfig) -> Result<bool> {
+    let Some(recorded) = files::read_editable(&root.path(&record_file(guest.id)))? else {
+        return Ok(false);
+    };
+    // The resources are read after the record, because they are written before it.
+    Ok(is_same_guest(&recorded, &read_identity(root, node, guest)?)
+        && !ha::resources(root)?.contains_key(&guest.id))
+}
 
-    let mut sentences = Vec::new();
-    for node in cluster.node_names() {
-        for kind in GuestKind::ALL {
-            for id in config::guests_of_node(root, &node, kind)? {
-                let guest = GuestConfig::read(root, &kind.config_file(&node, id))?;
-                if is_eligible(site, gateway, cluster.total_votes(), &guest)
-                    && !resources.contains_key(&id)
-                {
-                    sentences.extend(describe_conflict(root, &jobs, &node, &guest)?);
-                }
-            }
-        }
-    }
-    Ok(sentences)
+fn is_same_guest(recorded: &str, identity: &str) -> bool {
+    recorded.is_empty()
+        || identity.is_empty()
+        || recorded.split(' ').any(|word| identity.contains(word))
 }
 
 /// Keeps this node from adding or removing a resource. A guest that became one in the middle of our
@@ -155,7 +184,7 @@ pub(crate) fn update(system: &System, site: &Site, own_name: &str) -> Result<()>
                 continue;
             }
 
-            let conflict = describe_conflict(root, &jobs, own_name, &guest)?;
+            let conflict = conflict(root, &jobs, own_name, &guest)?;
             let resource = resources.get(&id).copied();
             let identity = read_identity(root, own_name, &guest)?;
             let was_added = update_record(root, &guest, &identity, resource.is_some())?;
@@ -168,9 +197,6 @@ pub(crate) fn update(system: &System, site: &Site, own_name: &str) -> Result<()>
             });
             if let Some(change) = change {
                 apply(system, &guest, &identity, change)?;
-            }
-            if let (Some(ResourceChange::Remove), Some(conflict)) = (change, conflict) {
-                mail_removal(system, site, id, conflict);
             }
         }
     }
@@ -204,10 +230,7 @@ fn update_record(
     let Some(recorded) = files::read_editable(&record)? else {
         return Ok(false);
     };
-    let is_same = recorded.is_empty()
-        || identity.is_empty()
-        || recorded.split(' ').any(|word| identity.contains(word));
-    if !is_same && !has_resource {
+    if !is_same_guest(&recorded, identity) && !has_resource {
         files::remove(&record)?;
         return Ok(false);
     }
@@ -222,19 +245,6 @@ fn update_record(
         pmxcfs::write_shared(&record, wanted)?;
     }
     Ok(true)
-}
-
-/// The administrator may not expect that a start order or a backup job costs a guest its protection.
-fn mail_removal(system: &System, site: &Site, id: u32, conflict: String) {
-    let event = Event::report(
-        EventKind::Findings,
-        site,
-        &notify::local_node(&system.root),
-        &format!("guest {id} was taken out of HA"),
-        &format!("remove that setting, or run `ha-manager add {id}` if HA matters more"),
-        &[conflict],
-    );
-    notify::send_event(system, site, event);
 }
 
 /// Whether a guest runs, and nobody is stopping it. The tasks are read first, because one ends only
@@ -437,6 +447,28 @@ mod tests {
         );
     }
 
+    #[test]
+    fn only_what_a_start_needs_from_the_node_keeps_a_guest_out() {
+        for (line, is_added) in [
+            ("unused0: local-lvm:vm-110-disk-1", true),
+            ("ide2: local-lvm:vm-110-cloudinit,media=cdrom", true),
+            ("lxc.cgroup2.devices.allow: c 10:200 rwm", true),
+            ("ide2: local:iso/drivers.iso,media=cdrom", false),
+            ("mp0: /srv,mp=/srv", false),
+            ("dev0: /dev/dri/card0", false),
+            ("lxc.mount.entry: /dev/dri dev/dri none bind", false),
+        ] {
+            let tree = node_in_cluster_of(3, "");
+            let file = tree.root().path("/etc/pve/nodes/n1/lxc/110.conf");
+            put(
+                &file,
+                format!("onboot: 1\nrootfs: ceph:vm-110-disk-0\n{line}\n"),
+            );
+            let commands = commands_of_two_updates(&tree, &Pve9Fake::default());
+            assert_eq!(commands.len(), usize::from(is_added), "{line}");
+        }
+    }
+
     const OUR_RESOURCE: &str = "ct: 110\\n\\tcomment added by CIAS\\n\\tmax_restart 60";
 
     /// A file that gives container 110 a conflict, its text, and how the conflict is named.
@@ -463,14 +495,14 @@ mod tests {
                 [""; 0]
             );
 
-            let notes =
-                describe_left_out(&tree.root(), &cias_site::testing::example_site()).unwrap();
-            assert!(notes.len() == 1 && notes[0].contains(reason), "{notes:?}");
+            let site = cias_site::testing::example_site();
+            let said = super::super::outlook::describe_loss(&tree.root(), &site, "n1");
+            assert!(said[0].contains(reason), "{said:?}");
         }
     }
 
     #[test]
-    fn a_later_conflict_removes_only_our_unchanged_resource_and_is_mailed() {
+    fn a_later_conflict_removes_only_our_unchanged_resource() {
         for (file, text, _) in CONFLICTS {
             let commands_with = |resource: &str| {
                 let tree = node_in_cluster_of(3, resource);
@@ -480,7 +512,6 @@ mod tests {
 
             let commands = commands_with(OUR_RESOURCE);
             assert_eq!(commands[0], "ha-manager remove ct:110");
-            assert!(commands[1].contains("sendmail"), "{commands:?}");
 
             assert_eq!(commands_with("ct: 110"), [""; 0]);
             for change in ["max_relocate 3", "state stopped"] {

@@ -30,6 +30,7 @@ mod local_disk;
 pub(crate) mod migration_target;
 pub(crate) mod moves;
 pub(crate) mod opt_out;
+pub(crate) mod outlook;
 pub(crate) mod ownership_check;
 pub mod processes;
 pub(crate) mod put_back;

@@ -47,7 +47,7 @@ impl OptedOutNodes {
 }
 
 /// An unreadable record counts, because that node may still be running its guests.
-fn may_have_opted_out(root: &Sysroot, node: &str) -> bool {
+pub(super) fn may_have_opted_out(root: &Sysroot, node: &str) -> bool {
     root.try_exists(&record_file(node)).unwrap_or(true)
 }
 

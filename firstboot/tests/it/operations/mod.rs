@@ -8,6 +8,7 @@ mod hooks;
 mod pve9;
 mod qdevice;
 mod removal;
+mod survival;
 mod update;
 mod user_storage;
 mod watchers;

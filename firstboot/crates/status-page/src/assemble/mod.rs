@@ -115,10 +115,12 @@ impl Inputs {
         };
         let heard_nodes = self.heard_nodes();
         let backups = value_of(self.reports.backups.as_ref());
+        let survival = fresh_value_of(self.reports.survival.as_ref());
 
         let mut guests = Vec::with_capacity(configured.len());
         for guest in configured {
             let heard = heard_nodes.get(guest.node.as_str()).copied();
+            let failover = survival.and_then(|survival| survival.0.get(&guest.id));
             guests.push(Guest {
                 id: guest.id,
                 name: guest.name.clone(),
@@ -126,6 +128,7 @@ impl Inputs {
                 node: guest.node.clone(),
                 state: guest_state(guest, heard, self.fresh_report(&guest.node)),
                 last_backup: backups.and_then(|backups| backups.0.get(&guest.id).copied()),
+                failover: failover.cloned().unwrap_or_default(),
             });
         }
         guests

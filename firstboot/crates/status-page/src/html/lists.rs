@@ -142,11 +142,19 @@ pub(super) struct GuestList<'a> {
 #[derive(Serialize)]
 struct GuestRow<'a> {
     guest: &'a Guest,
+    /// The outcome of a failover in words.
+    failover: String,
+    is_node_unreachable: bool,
     level: Level,
 }
 
 impl<'a> GuestList<'a> {
     pub(super) fn of(snapshot: &'a Snapshot, query: &'a Fields, limit: usize) -> Self {
+        let lost = snapshot
+            .nodes
+            .iter()
+            .filter(|it| it.state == NodeState::Unreachable);
+        let unreachable: Vec<&String> = lost.map(|node| &node.name).collect();
         let search = query.get("search").unwrap_or_default().trim();
         let state = query.get("state").unwrap_or_default();
         let node = query.get("node").unwrap_or_default();
@@ -158,8 +166,12 @@ impl<'a> GuestList<'a> {
                 && (node.is_empty() || node == guest.node)
                 && (search.is_empty() || matches_search(guest, &lower_case_search));
             if is_wanted {
-                let level = guest.state.level();
-                rows.push(GuestRow { guest, level });
+                rows.push(GuestRow {
+                    guest,
+                    failover: guest.failover.outcome.as_str().replace('-', " "),
+                    is_node_unreachable: unreachable.contains(&&guest.node),
+                    level: guest.state.level(),
+                });
             }
         }
         rows.sort_by_key(|row| Reverse(row.level.max(Level::Ok)));

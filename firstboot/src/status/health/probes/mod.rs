@@ -1,12 +1,14 @@
 //! The table of all probes. docs/dev/health.md says how to add one.
 
 mod alarms;
+mod backup_storages;
 mod backups;
 mod calendar;
 mod certificates;
 pub(crate) mod comparison;
 pub(crate) mod configuration;
 pub(crate) mod damage;
+mod crashes;
 mod disks;
 pub(crate) mod drive_cache;
 pub(crate) mod frozen;
@@ -16,7 +18,6 @@ mod hooks;
 mod host;
 mod lan;
 pub(crate) mod members;
-mod memory;
 mod mixed_bond;
 mod moosefs_version;
 mod networks;
@@ -28,6 +29,7 @@ mod space;
 pub(crate) mod storage;
 mod storage_access;
 pub(crate) mod unfinished;
+mod survival;
 mod write;
 
 use std::sync::Arc;
@@ -61,6 +63,7 @@ pub(crate) static PROBES: &[Probe] = &[
     Probe::new(Writes, WRITE_PROBE, 15, stateful::<write::SyncedWrite>),
     Probe::new(Writes, "waiting-guests", 5, stateful::<guests::WaitingGuests>),
     Probe::new(Writes, "lost-mounts", 20, || Box::new(guests::check_lost_mounts)).certain(),
+    Probe::new(Writes, "crashed-guests", 15, stateful::<crashes::CrashedGuests>),
     Probe::new(Disks, "chunkserver", 10, || Box::new(disks::ask_chunkserver)).instant(),
     Probe::new(Disks, "file-systems", 15, || Box::new(disks::check_file_systems)).instant(),
     Probe::new(Disks, "mounts", 10, || Box::new(disks::check_mounted)),
@@ -71,10 +74,12 @@ pub(crate) static PROBES: &[Probe] = &[
     Probe::new(Redundancy, "votes", 10, stateful::<redundancy::Votes>).of_site(),
     Probe::new(Redundancy, qdevice::QDEVICE_PROBE, 10, || Box::new(qdevice::check)).of_site(),
     Probe::new(Redundancy, COPIES_PROBLEM, 10, stateful::<redundancy::Copies>).of_site(),
-    Probe::new(Redundancy, "memory", 20, || Box::new(memory::check)).of_site(),
+    Probe::new(Redundancy, "survival", 10, stateful::<survival::Survival>).of_site().certain(),
     Probe::new(Redundancy, "networks", 15, || Box::new(networks::check)),
     Probe::new(Gateway, "gateway", 10, stateful::<gateway::GatewayService>).of_site(),
     Probe::new(Backups, "backups", 10, || Box::new(backups::check)),
+    Probe::new(Backups, "backup-storages", 20, || Box::new(backup_storages::check_own)),
+    Probe::new(Backups, "site-backup-storages", 20, || Box::new(backup_storages::check_common)).of_site(),
     Probe::new(Certificates, "certificates", 15, || Box::new(certificates::check_node)).certain(),
     Probe::new(Certificates, "site-certificates", 20, stateful::<certificates::SiteCertificates>).of_site(),
     Probe::new(Alarms, "alarms", 10, stateful::<alarms::Queues>),

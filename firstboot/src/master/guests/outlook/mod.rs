@@ -1,0 +1,178 @@
+//! What becomes of each guest if its node dies (docs/concepts/failover.md#would-a-guest-survive).
+//!
+//! [`restarter`] asks whoever would restart the guest, and the planner says whether another node
+//! could run it. No storage is touched and no quorum is needed, so this works during a failure too.
+
+mod fate;
+mod ha_rules;
+mod restarter;
+pub(crate) mod running;
+
+use std::collections::BTreeMap;
+
+use anyhow::Result;
+use cias_guests::{Guest, GuestState, Intent, Inventory};
+use cias_host::system::Sysroot;
+use cias_platform::cluster::conf;
+use cias_platform::guests::config::{self, DiskSharing};
+use cias_site::Site;
+
+pub(crate) use self::fate::{Fate, GuestOutlook, Obstacle, ObstacleKind, name_guests};
+use self::restarter::Restarter;
+use super::inventory::{self, Targets};
+use crate::master::elector::view::ElectorView;
+use crate::services::gateway;
+
+/// Every guest of the cluster, by id, each for the loss of its own node.
+pub(crate) fn of_cluster(root: &Sysroot, site: &Site) -> Result<Vec<GuestOutlook>> {
+    let view = ElectorView::read_fresh(root);
+    let forecast = Forecast::read(root, site, view.as_ref())?;
+    let mut outlooks = Vec::new();
+    for node in conf::read_shared(root)?.node_names() {
+        outlooks.extend(forecast.for_loss_of(&node)?);
+    }
+    outlooks.sort_by_key(|outlook| outlook.id);
+    Ok(outlooks)
+}
+
+/// Sentences that say which guests of the dead `node` restart, and why the others do not.
+pub(crate) fn describe_loss(root: &Sysroot, site: &Site, node: &str) -> Vec<String> {
+    match fates_after_loss(root, site, node) {
+        Ok(fates) => fate::describe(&fates),
+        Err(error) => vec![format!("what becomes of its guests is unknown: {error:#}")],
+    }
+}
+
+/// Includes the guests that have left the dead `node` already.
+fn fates_after_loss(root: &Sysroot, site: &Site, node: &str) -> Result<BTreeMap<u32, Fate>> {
+    let view = ElectorView::read_fresh(root);
+    let mut fates = BTreeMap::new();
+    for outlook in Forecast::read(root, site, view.as_ref())?.for_loss_of(node)? {
+        fates.insert(outlook.id, outlook.fate);
+    }
+    for id in running::RunningGuests::read(root, view.as_ref(), node)?.ids() {
+        if !fates.contains_key(&id) && config::find_guest(root, id)?.is_some() {
+            fates.insert(id, Fate::Restarts);
+        }
+    }
+    Ok(fates)
+}
+
+struct Forecast<'a> {
+    root: &'a Sysroot,
+    view: Option<&'a ElectorView>,
+    gateway: Option<u32>,
+    restarter: Restarter<'a>,
+    /// The nodes that accept guests; `None` without a view.
+    targets: Option<Inventory>,
+}
+
+impl<'a> Forecast<'a> {
+    fn read(root: &'a Sysroot, site: &'a Site, view: Option<&'a ElectorView>) -> Result<Self> {
+        let targets = view.map(|view| inventory::of_nodes(root, view, Targets::Reachable));
+        Ok(Self {
+            root,
+            view,
+            gateway: gateway::recorded_vm(root, site)?,
+            restarter: Restarter::read(root, site, view)?,
+            targets: targets.transpose()?,
+        })
+    }
+
+    /// A guest's lasting obstacles come before those of the moment, so that its warning stays the
+    /// same through a reboot or a maintenance.
+    fn for_loss_of(&self, node: &str) -> Result<Vec<GuestOutlook>> {
+        let running = running::RunningGuests::read(self.root, self.view, node)?;
+        let mut outlooks = Vec::new();
+        let mut movable = Vec::new();
+        for mut guest in inventory::stranded_guests(self.root, node, self.gateway)? {
+            let is_to_run = guest.state == GuestState::Down
+                || running.contains(&guest.config)
+                || self.restarter.keeps_running(guest.config.id);
+            let fate = if is_to_run {
+                self.restarter.fate_by_settings(&guest)?
+            } else {
+                Fate::Off
+            };
+            let can_move = matches!(fate, Fate::Restarts | Fate::NeedsRestore(_));
+            outlooks.push(GuestOutlook::new(&guest, fate));
+
+            if can_move {
+                guest.state = GuestState::Down;
+                guest.objections = self.restarter.objections(guest.config.id)?;
+                // `Fate::NeedsRestore` promises no backup, because a search for one could hang.
+                guest.archive = Ok(String::new());
+                movable.push(guest);
+            }
+        }
+
+        let mut fates = self.restarter.fates_by_state(node, &movable)?;
+        fates.extend(self.fates_by_placement(node, movable));
+        for outlook in &mut outlooks {
+            if let Some(fate) = fates.remove(&outlook.id) {
+                outlook.fate = fate;
+            }
+        }
+        Ok(outlooks)
+    }
+
+    /// The fates of those `guests` of the node `lost` that the other nodes may be unable to run.
+    fn fates_by_placement(&self, lost: &str, mut guests: Vec<Guest>) -> BTreeMap<u32, Fate> {
+        let mut fates = BTreeMap::new();
+        let Some(mut inventory) = self.targets.clone() else {
+            return fates;
+        };
+        // A takeover places the guests that need an archive last.
+        guests.sort_by_key(|it| !it.is_gateway && it.config.disk_sharing != DiskSharing::Shared);
+        inventory.guests = guests;
+        inventory.nodes.remove(lost);
+        if inventory.master == lost {
+            inventory.master = self.likely_successor(lost).unwrap_or_default();
+        }
+
+        for refusal in cias_guests::plan(&inventory, &Intent::FailOver).refusals {
+            let remedy = "add memory or a node, or give guests less";
+            let obstacle = Obstacle::new(ObstacleKind::Memory, refusal.why(), remedy);
+            // ha-manager starts a guest on a full node too.
+            let fate = if self.restarter.is_ha_manager() {
+                Fate::Uncertain(obstacle)
+            } else {
+                Fate::StaysDown(obstacle)
+            };
+            fates.insert(refusal.id, fate);
+        }
+
+        let lack = |cause| {
+            let remedy = "change that on the other nodes, or in the guest's settings";
+            Obstacle::new(ObstacleKind::Placement, cause, remedy)
+        };
+        // ha-manager chooses a node without regard to its storages and bridges.
+        if self.restarter.is_ha_manager() {
+            for guest in &inventory.guests {
+                let nodes = inventory.nodes.iter();
+                let mut allowed = nodes.filter(|(name, _)| !guest.objections.contains_key(*name));
+                if let Some(why) =
+                    allowed.find_map(|(name, it)| cias_guests::objection(guest, name, it))
+                {
+                    let cause = format!("{why}, which ha-manager may choose");
+                    fates.insert(guest.config.id, Fate::Uncertain(lack(cause)));
+                }
+            }
+        }
+
+        // What the planner refuses even with unlimited memory has another cause.
+        for node in inventory.nodes.values_mut() {
+            node.free_mib = u64::MAX;
+        }
+        for refusal in cias_guests::plan(&inventory, &Intent::FailOver).refusals {
+            fates.insert(refusal.id, Fate::StaysDown(lack(refusal.why())));
+        }
+        fates
+    }
+
+    fn likely_successor(&self, master: &str) -> Option<String> {
+        let others = self.view?.reachable().filter(|(_, it)| it.name != master);
+        let (_, successor) = others.max_by_key(|(_, it)| it.priority)?;
+        Some(successor.name.clone())
+    }
+}

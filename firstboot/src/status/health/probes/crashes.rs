@@ -1,0 +1,233 @@
+//! Guests that start at boot and are down, although no task of Proxmox VE has stopped them.
+//!
+//! A crash leaves the same files as a `poweroff` in the guest, so both are reported. HA restarts its
+//! own guests, and the gateway VM has its own probe.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use anyhow::Result;
+use cias_host::system::{Sysroot, System};
+use cias_host::{clock, files};
+use cias_platform::guests::{GuestKind, commands, local};
+
+use super::{Check, Outcome, ProbedNode, pending, warning};
+use crate::services::gateway;
+
+/// Proxmox VE's lists of this node's tasks (docs/dev/facts-pve-9.md 7).
+const TASK_LISTS: [&str; 3] = ["index.1", "index", "active"];
+const TASKS_DIR: &str = "/var/log/pve/tasks";
+
+/// The tasks that leave a guest off on purpose, without `qm` or `vz`. A VM's migration is `qmigrate`.
+const STOP_TASKS: [&str; 9] = [
+    "create", "destroy", "igrate", "migrate", "restore", "rollback", "shutdown", "stop", "suspend",
+];
+
+/// How long a guest's processes may outlast the task that stops them.
+const EXIT_SECONDS: u64 = 10;
+
+#[derive(Default)]
+pub(super) struct CrashedGuests {
+    /// The Unix time at which each guest last ran, unless a task has stopped it since.
+    last_running: BTreeMap<u32, u64>,
+    /// The guests that the last run has reported.
+    reported: BTreeSet<u32>,
+}
+
+impl Check for CrashedGuests {
+    fn run(&mut self, system: &System, node: &ProbedNode) -> Result<Outcome> {
+        let root = &system.root;
+        // Proxmox VE starts every guest in a task, so it has started none here.
+        if !root.try_exists(TASKS_DIR)? {
+            return Ok(None);
+        }
+        let now = clock::unix_now();
+        let gateway = gateway::recorded_vm(root, &node.site)?;
+        let mut guests = local::local_guests(root)?;
+        guests.retain(|it| it.starts_at_boot && Some(it.id) != gateway);
+        self.last_running
+            .retain(|id, _| guests.iter().any(|it| it.id == *id));
+
+        let running = GuestKind::ALL.map(|kind| local::guests_with_processes(root, kind));
+        let tasks = last_tasks(root)?;
+        let reported_before = std::mem::take(&mut self.reported);
+        let mut problems = Vec::new();
+        for guest in &guests {
+            let id = guest.id;
+            // vzdump starts a process for a VM that is off, and may stop a guest that runs.
+            if guest.is_locked_by_backup {
+                if !reported_before.contains(&id) {
+                    continue;
+                }
+            } else if running.iter().any(|ids| ids.contains(&id)) {
+                self.last_running.insert(id, now);
+                continue;
+            } else if !is_meant_to_run(tasks.get(&id), self.last_running.get(&id).copied()) {
+                self.last_running.remove(&id);
+                continue;
+            }
+
+            self.reported.insert(id);
+            let message = format!(
+                "guest {id} is down, although it starts at boot: it has crashed, failed to start or shut itself down; start it, or turn \"Start at boot\" off"
+            );
+            let problem = if node.is_setting_up { pending } else { warning };
+            problems.push(
+                problem(format!("crashed:{id}"), message)
+                    .with_command(commands::start(guest.kind, id).line()),
+            );
+        }
+        Ok((!guests.is_empty()).then_some(problems))
+    }
+}
+
+/// A task that starts or stops a guest. Times are Unix times.
+struct PowerTask {
+    guest: u32,
+    is_start: bool,
+    started_at: u64,
+    /// The process's start in ticks since the boot, which orders the tasks of one second.
+    ticks: u64,
+    ended_at: Option<u64>,
+}
+
+impl PowerTask {
+    /// A line is `UPID:NODE:PID:TICKS:START:NAME:ID:USER: END STATUS`. In the list `active`, one digit
+    /// comes before the end.
+    fn parse(line: &str) -> Option<Self> {
+        let hex = |text| u64::from_str_radix(text, 16).ok();
+        let ["UPID", _, _, ticks, start, name, guest, _, rest] =
+            line.splitn(9, ':').collect::<Vec<_>>()[..]
+        else {
+            return None;
+        };
+        let action = name.strip_prefix("qm").or(name.strip_prefix("vz"))?;
+        if action != "start" && !STOP_TASKS.contains(&action) {
+            return None;
+        }
+        Some(Self {
+            guest: guest.parse().ok()?,
+            is_start: action == "start",
+            started_at: hex(start)?,
+            ticks: hex(ticks)?,
+            ended_at: rest.split(' ').find(|word| word.len() > 1).and_then(hex),
+        })
+    }
+}
+
+/// Each guest's last task since the boot.
+fn last_tasks(root: &Sysroot) -> Result<BTreeMap<u32, PowerTask>> {
+    let mut tasks = Vec::new();
+    for list in TASK_LISTS {
+        let text = files::read_editable(&root.path(&format!("{TASKS_DIR}/{list}")))?;
+        tasks.extend(
+            text.unwrap_or_default()
+                .lines()
+                .filter_map(PowerTask::parse),
+        );
+    }
+    let booted_at = clock::unix_now().saturating_sub(clock::monotonic().as_secs());
+    tasks.retain(|task| task.started_at >= booted_at);
+    tasks.sort_by_key(|task| (task.started_at, task.ticks));
+    Ok(tasks.into_iter().map(|task| (task.guest, task)).collect())
+}
+
+/// The lists forget old tasks, and a guest may outlive a shutdown, so `last_running` counts too.
+fn is_meant_to_run(last_task: Option<&PowerTask>, last_running: Option<u64>) -> bool {
+    let Some(task) = last_task else {
+        return last_running.is_some();
+    };
+    task.ended_at
+        .is_some_and(|end| task.is_start || last_running.is_some_and(|at| at > end + EXIT_SECONDS))
+}
+
+#[cfg(test)]
+mod tests {
+    use cias_host::testing::Tree;
+    use cias_host::testing::cluster::put;
+    use cias_platform::programs::Pve9Fake;
+
+    use super::super::example_node;
+    use super::*;
+
+    /// Container 110 is down after these tasks, each of which has ended so many seconds ago.
+    fn is_reported(settings: &str, was_seen_running: bool, tasks: &[(&str, Option<u64>)]) -> bool {
+        let tree = Tree::from_text(&format!(
+            "{TASKS_DIR}/\n/etc/pve/local -> nodes/a\n/etc/pve/nodes/a/lxc/110.conf = {settings}\n"
+        ));
+        let root = tree.root();
+        cias_platform::testing::mark_as_pve9(&root);
+        let fake = Pve9Fake::default();
+        let mut probe = CrashedGuests::default();
+        let mut run = |populated: u8| {
+            put(
+                &root.path("/sys/fs/cgroup/lxc/110/cgroup.events"),
+                format!("populated {populated}"),
+            );
+            probe
+                .run(&fake.on(tree.root()), &example_node())
+                .unwrap()
+                .unwrap_or_default()
+        };
+        assert_eq!(run(was_seen_running.into()), []);
+
+        let now = clock::unix_now();
+        let mut lines = Vec::new();
+        for (ticks, (name, age)) in tasks.iter().enumerate() {
+            let end = age.map_or("0".to_owned(), |age| format!("1 {:08X} OK", now - age));
+            lines.insert(
+                0,
+                format!("UPID:a:0000004D:{ticks:08X}:{now:08X}:{name}:110:root@pam: {end}"),
+            );
+        }
+        put(&root.path("/var/log/pve/tasks/active"), lines.join("\n"));
+        let problems = run(0);
+        assert_eq!(run(0), problems);
+        assert!(
+            problems
+                .iter()
+                .all(|it| it.command.as_deref() == Some("pct start 110"))
+        );
+        !problems.is_empty()
+    }
+
+    #[test]
+    fn a_guest_is_reported_unless_a_task_has_stopped_it() {
+        let start = ("vzstart", Some(0));
+        let stop = ("vzstop", Some(0));
+        for (what, was_seen_running, tasks, wanted) in [
+            ("crashed", true, &[start][..], true),
+            ("crashed after its task was forgotten", true, &[], true),
+            (
+                "crashed after it ignored a shutdown",
+                true,
+                &[("vzshutdown", Some(99))],
+                true,
+            ),
+            ("crashed after a restart", true, &[stop, start], true),
+            ("failed to start", false, &[start], true),
+            ("never started", false, &[], false),
+            ("is starting", false, &[("vzstart", None)], false),
+            ("stopped", true, &[start, stop], false),
+            (
+                "is being stopped",
+                true,
+                &[start, ("vzshutdown", None)],
+                false,
+            ),
+            (
+                "rolled back",
+                true,
+                &[start, ("vzrollback", Some(0))],
+                false,
+            ),
+        ] {
+            assert_eq!(
+                is_reported("onboot: 1", was_seen_running, tasks),
+                wanted,
+                "{what}"
+            );
+        }
+        assert!(!is_reported("onboot: 0", true, &[start]));
+        assert!(!is_reported("onboot: 1\\nlock: backup", true, &[start]));
+    }
+}

@@ -1,0 +1,257 @@
+//! Guests that would not survive their node. This probe also publishes each guest's answer for the page.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use anyhow::Result;
+use cias_host::clock;
+use cias_host::system::{Sysroot, System};
+use cias_platform::cluster::liveness;
+use cias_platform::pmxcfs;
+use cias_status_page::promises::Problem;
+use cias_status_page::readings::Reading;
+use cias_status_page::survival::SurvivalReading;
+
+use super::redundancy::expects_failover;
+use super::{Check, Outcome, ProbedNode, pending, warning};
+use crate::cluster::peers;
+use crate::master::elector::view::ElectorView;
+use crate::master::guests::outlook::{self, Fate, GuestOutlook, ObstacleKind, name_guests};
+use crate::status::guests::{predict, survival_of};
+
+/// Below `/etc/pve`: the ids of the guests that would have restarted at some time.
+const PROTECTED_GUESTS_FILE: &str = "priv/cias/health/protected.json";
+
+/// A guest that migrates takes memory on two nodes for a moment.
+const PLACEMENT_GRACE: Duration = Duration::from_secs(20);
+
+/// How long ha-manager, a watchdog or a QDevice may take to get ready.
+const ARMING_GRACE: Duration = Duration::from_mins(5);
+
+#[derive(Default)]
+pub(super) struct Survival {
+    /// Since when each problem has lasted, by id.
+    first_seen: BTreeMap<String, Duration>,
+}
+
+#[derive(Default)]
+struct SiteFacts {
+    /// The site is large enough for failover, and has not turned it off.
+    expects_failover: bool,
+    once_protected: BTreeSet<u32>,
+    /// The nodes that are unreachable or in maintenance, which other probes report.
+    absent_nodes: BTreeSet<String>,
+}
+
+impl Check for Survival {
+    fn run(&mut self, system: &System, node: &ProbedNode) -> Result<Outcome> {
+        let root = &system.root;
+        let guests = outlook::of_cluster(root, &node.site)?;
+        let answers = guests.iter().map(|it| (it.id, survival_of(&it.fate)));
+        Reading::now(SurvivalReading(answers.collect())).publish(root)?;
+
+        let members = peers::all(root)?;
+        let view = ElectorView::read_fresh(root);
+        let is_reachable = |name| view.as_ref().is_none_or(|view| view.is_reachable(name));
+        let absent = members
+            .iter()
+            .filter(|it| it.in_maintenance || !is_reachable(&it.name));
+        let facts = SiteFacts {
+            expects_failover: expects_failover(&members, node)
+                && node.site.guests.restarts_elsewhere(),
+            // Of two nodes only one can be lost, which protects nothing for good.
+            once_protected: record_protected(root, &guests, expects_failover(&members, node))?,
+            absent_nodes: absent.map(|it| it.name.clone()).collect(),
+        };
+
+        let problems = self.problems(&guests, &facts, clock::monotonic());
+        Ok((facts.expects_failover || !problems.is_empty()).then_some(problems))
+    }
+}
+
+/// Forgets destroyed guests, and adds those that would restart now if it `may_add`.
+fn record_protected(
+    root: &Sysroot,
+    guests: &[GuestOutlook],
+    may_add: bool,
+) -> Result<BTreeSet<u32>> {
+    let file = pmxcfs::path(PROTECTED_GUESTS_FILE);
+    let recorded: BTreeSet<u32> = root.try_read_json(&file)?.unwrap_or_default();
+    let protected: BTreeSet<u32> = guests
+        .iter()
+        .filter(|it| recorded.contains(&it.id) || (may_add && it.fate == Fate::Restarts))
+        .map(|it| it.id)
+        .collect();
+    if protected != recorded && liveness::is_writable(root) {
+        pmxcfs::write_shared(&root.path(&file), serde_json::to_vec(&protected)?)?;
+    }
+    Ok(protected)
+}
+
+impl Survival {
+    /// Guests with a common cause share one problem.
+    fn problems(
+        &mut self,
+        guests: &[GuestOutlook],
+        facts: &SiteFacts,
+        now: Duration,
+    ) -> Vec<Problem> {
+        let mut groups: BTreeMap<String, (ObstacleKind, Vec<&GuestOutlook>)> = BTreeMap::new();
+        for guest in guests.iter().filter(|it| facts.should_survive(it)) {
+            let Some(kind) = guest.fate.obstacle().map(|it| it.kind) else {
+                continue;
+            };
+            let id = match kind {
+                ObstacleKind::Setting | ObstacleKind::Placement => format!("failover:{}", guest.id),
+                ObstacleKind::Memory => "memory".to_owned(),
+                ObstacleKind::Unarmed => format!("failover:{}", guest.node),
+                ObstacleKind::Site => "failover:site".to_owned(),
+                ObstacleKind::Circumstance => continue,
+            };
+            groups.entry(id).or_insert((kind, Vec::new())).1.push(guest);
+        }
+
+        let seen_before = std::mem::take(&mut self.first_seen);
+        let mut problems = Vec::new();
+        for (id, (kind, guests)) in groups {
+            let message = describe(kind, &guests);
+            let Some(grace) = facts.grace(kind, &guests[0].node) else {
+                problems.push(pending(id, message));
+                continue;
+            };
+            let since = seen_before.get(&id).copied().unwrap_or(now);
+            self.first_seen.insert(id.clone(), since);
+            let problem = if now < since + grace {
+                pending
+            } else {
+                warning
+            };
+            problems.push(problem(id, message));
+        }
+        problems
+    }
+}
+
+impl SiteFacts {
+    fn should_survive(&self, guest: &GuestOutlook) -> bool {
+        let is_expected = self.expects_failover && guest.has_shared_disks;
+        !guest.is_gateway && (is_expected || self.once_protected.contains(&guest.id))
+    }
+
+    /// How long an obstacle on `node` must last to be a warning; `None` while an absent node explains it.
+    fn grace(&self, kind: ObstacleKind, node: &str) -> Option<Duration> {
+        match kind {
+            ObstacleKind::Setting => Some(Duration::ZERO),
+            ObstacleKind::Placement | ObstacleKind::Memory => {
+                self.absent_nodes.is_empty().then_some(PLACEMENT_GRACE)
+            }
+            ObstacleKind::Unarmed => (!self.absent_nodes.contains(node)).then_some(ARMING_GRACE),
+            ObstacleKind::Site => Some(ARMING_GRACE),
+            ObstacleKind::Circumstance => None,
+        }
+    }
+}
+
+fn describe(kind: ObstacleKind, guests: &[&GuestOutlook]) -> String {
+    let ids: Vec<u32> = guests.iter().map(|it| it.id).collect();
+    let survival = survival_of(&guests[0].fate);
+    if kind != ObstacleKind::Memory {
+        return predict(&ids, &survival);
+    }
+    format!(
+        "the other nodes lack the memory to restart {}: {}",
+        name_guests(&ids),
+        survival.remedy.unwrap_or_default()
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use cias_host::testing::Tree;
+
+    use super::*;
+    use crate::master::guests::outlook::Obstacle;
+
+    fn guest(id: u32, kind: ObstacleKind) -> GuestOutlook {
+        GuestOutlook {
+            id,
+            node: "b".to_owned(),
+            is_gateway: false,
+            has_shared_disks: true,
+            fate: Fate::StaysDown(Obstacle::new(kind, "cause", "remedy")),
+        }
+    }
+
+    fn warnings_after(seconds: u64, guests: &[GuestOutlook], facts: &SiteFacts) -> Vec<String> {
+        let mut probe = Survival::default();
+        probe.problems(guests, facts, Duration::ZERO);
+        let mut problems = probe.problems(guests, facts, Duration::from_secs(seconds));
+        problems.retain(|it| it.state.needs_attention());
+        problems.into_iter().map(|it| it.id).collect()
+    }
+
+    #[test]
+    fn each_cause_is_one_warning_once_it_lasts_and_no_absent_node_explains_it() {
+        let guests = [
+            guest(101, ObstacleKind::Setting),
+            guest(102, ObstacleKind::Memory),
+            guest(103, ObstacleKind::Memory),
+            guest(104, ObstacleKind::Unarmed),
+            guest(105, ObstacleKind::Circumstance),
+        ];
+        let mut facts = SiteFacts {
+            expects_failover: true,
+            ..SiteFacts::default()
+        };
+        assert_eq!(warnings_after(0, &guests, &facts), ["failover:101"]);
+        assert_eq!(
+            warnings_after(20, &guests, &facts),
+            ["failover:101", "memory"]
+        );
+        assert_eq!(
+            warnings_after(300, &guests, &facts),
+            ["failover:101", "failover:b", "memory"]
+        );
+
+        facts.absent_nodes.insert("b".to_owned());
+        assert_eq!(warnings_after(300, &guests, &facts), ["failover:101"]);
+    }
+
+    #[test]
+    fn a_local_disk_or_a_small_site_is_a_warning_only_for_a_guest_that_was_protected() {
+        let tree = Tree::from_text("/run/cias/\n");
+        cias_host::testing::cluster::join(tree.path(), "a", 1, &[("a", 1)]);
+        let local = GuestOutlook {
+            has_shared_disks: false,
+            ..guest(101, ObstacleKind::Setting)
+        };
+
+        for (now, expects_failover, id) in [
+            (local, true, "failover:101"),
+            (guest(101, ObstacleKind::Site), false, "failover:site"),
+        ] {
+            let warnings = |guests: &[GuestOutlook]| {
+                let once_protected = record_protected(&tree.root(), guests, true).unwrap();
+                warnings_after(
+                    300,
+                    guests,
+                    &SiteFacts {
+                        expects_failover,
+                        once_protected,
+                        ..SiteFacts::default()
+                    },
+                )
+            };
+            let before = [GuestOutlook {
+                fate: Fate::Restarts,
+                ..now.clone()
+            }];
+            let now = [now];
+            assert!(warnings(&now).is_empty());
+            assert!(warnings(&before).is_empty());
+            assert_eq!(warnings(&now), [id]);
+            // The guest is destroyed, so the next one with its id starts afresh.
+            assert!(warnings(&[]).is_empty());
+        }
+    }
+}
