@@ -147,6 +147,10 @@ impl Rack<'_> {
         self.servers[index].run(&format!("qm start {id}"))?;
         self.wait_for_guest_writes(index, id)?;
         self.wait_until_guest_known(id)?;
+        // The warning about its local disk would keep the page from ever being green.
+        if disks == GuestDisks::Mixed {
+            self.wait_on(index, &format!("cias doctor --acknowledge failover:{id}"))?;
+        }
         self.sync_disks()
     }
 

@@ -95,6 +95,12 @@ fn decides_storage_access(site: &DocumentMut) -> bool {
         .is_some_and(|section| section.get("closed").is_some())
 }
 
+/// Whether the doctor's `line` names guests that no healthy cluster of `count` nodes can protect.
+fn is_limit_of_failover(line: &str, count: usize) -> bool {
+    line.contains("an OpenVZ container cannot be fenced")
+        || (count < 3 && line.contains("needs three votes"))
+}
+
 /// Servers on one segment.
 pub(crate) struct Rack<'n> {
     /// The servers, in the order of [`NODE_NAMES`] once they are a cluster.
@@ -392,9 +398,9 @@ impl<'n> Rack<'n> {
         self.retry(|| {
             let report = self.servers[running].run("cias doctor --patient 2>/dev/null; true")?;
             let is_healthy = !report.is_empty()
-                && report
-                    .lines()
-                    .all(|line| self.is_harmless_doctor_line(line));
+                && report.lines().all(|line| {
+                    self.is_harmless_doctor_line(line) || is_limit_of_failover(line, count)
+                });
             ensure!(is_healthy, "the doctor says:\n{report}");
             Ok(())
         })?;

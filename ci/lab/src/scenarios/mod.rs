@@ -113,6 +113,7 @@ const ON_BOTH_PLATFORMS: &[&str] = &[
     "failed-moves",
     "remove-living",
     "maintenance-refusals",
+    "prediction",
     "watcher-restores",
     "site-maintenance",
     "doctor-guests",

@@ -352,7 +352,7 @@ fn check_installation_complete(run: &InstallRun, guest: &mut QemuGuest) -> Resul
     node.assert_output_contains("cat /var/log/cias/install.log", "grub-install")
 }
 
-fn seed() -> Result<u64> {
+pub(super) fn seed() -> Result<u64> {
     match std::env::var(SEED_VARIABLE) {
         Ok(text) => text
             .parse()

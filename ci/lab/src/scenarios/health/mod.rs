@@ -19,7 +19,7 @@ use crate::harness::browser::Browser;
 use crate::harness::saved_clusters::NODE_ADDRESSES;
 use crate::harness::service_cluster::VIP;
 use crate::net::{LAB_ADDRESS, LabNetwork};
-use crate::node_shell::define_guest_command;
+use crate::node_shell::{create_guest_command, define_guest_command};
 use crate::rack::{self, Rack, STATUS_PAGE_PORT};
 use crate::sink::http;
 use crate::wait;
@@ -52,15 +52,22 @@ fn run(lab: &Lab) -> Result<()> {
     let pages_of_setup = grow_to_three(&mut rack)?;
     let rack = &rack;
 
-    for (server, id, start) in [
-        (2, 101, "qm start 101"),
-        (2, 102, faults::START_IDLE_GUEST),
-        (1, 103, "qm start 103"),
-    ] {
+    if rack.has_ha_manager() {
+        rack.slow_ha_manager_down()?;
+    }
+    rack.servers[1].run(&create_guest_command(
+        103,
+        "a_mfs",
+        "-journal /run/journal-of-guests",
+    ))?;
+    for (server, id, start) in [(2, 101, "qm start 101"), (2, 102, faults::START_IDLE_GUEST)] {
         // An HA manager would restart the guests by itself.
         let define = define_guest_command(id, "a_mfs", "-journal /run/journal-of-guests")
             .replace("onboot: 1", "onboot: 0");
         rack.servers[server].run(&format!("{define} && {start}"))?;
+        if rack.has_ha_manager() {
+            rack.wait_on(0, &format!("cias doctor --acknowledge failover:{id}"))?;
+        }
     }
     let _gateway = GatewayServices::start(rack)?;
     rack.import_gateway()?;

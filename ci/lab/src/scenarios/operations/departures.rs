@@ -66,6 +66,7 @@ pub(crate) fn leave(rack: &mut Rack) -> Result<()> {
                 Platform::Pve9 => "guest 102 goes to pve-rack-a-1-2 while it runs",
             },
             "guest 111 goes to pve-rack-a-1-2 and is SHUT DOWN meanwhile: 3 MB",
+            "this ends failover",
         ],
     )?;
     assert_runs_on(rack, 101, 0)?;

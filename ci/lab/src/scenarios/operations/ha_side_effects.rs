@@ -32,10 +32,10 @@ fn give_start_order(rack: &Rack) -> Result<()> {
     rack.wait_until_guest_protected(102)?;
     rack.servers[1].run("echo 'startup: order=1' >>/etc/pve/local/qemu-server/102.conf")?;
 
-    rack.wait_for_mail(&["guest 102 was taken out of HA", "startup: order=1"])?;
+    rack.wait_for_mail(&["[failover:102]", "startup: order=1"])?;
     rack.wait_on(
         0,
-        "grep '^note: guest 102 is left out of HA' <<<$(cias doctor --patient)",
+        "grep 'guest 102 would stay down' <<<$(cias doctor --patient) && ! grep 102 /etc/pve/ha/resources.cfg",
     )?;
     assert_runs_on(rack, 102, 1)
 }

@@ -25,6 +25,7 @@ mod one_site_file;
 mod package_mismatch;
 mod power;
 mod power_cuts;
+mod prediction;
 mod recovery;
 mod refusals;
 mod repair;
@@ -66,6 +67,12 @@ pub(crate) const ALL: &[Scenario] = &[
         3,
         master_loss::is_cut_off,
         "the same with a Master that is cut off, and resets itself"
+    ),
+    scenario!(
+        "prediction",
+        3,
+        prediction::run,
+        "guests get settings drawn from CIAS_LAB_SEED and their node dies: exactly those run again of which CIAS has said so"
     ),
     scenario!(
         "leave",
