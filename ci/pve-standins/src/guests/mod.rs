@@ -11,7 +11,7 @@ pub mod tool;
 pub mod vzdump;
 pub mod vzrestore;
 
-use std::io::Read;
+use std::io::{Read, Write};
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
@@ -152,6 +152,7 @@ impl Guest {
             }
         }
 
+        self.record_task(host, "start");
         let config = self.config();
         for drive in config.drives().filter(config::Drive::has_file) {
             if let Some((storage, _)) = drive.volume.split_once(':') {
@@ -249,7 +250,37 @@ impl Guest {
         }
         // A guest that was not running has no pid file.
         let _ = std::fs::remove_file(self.pid_file(host));
+        self.record_task(host, "stop");
         Ok(())
+    }
+
+    /// Adds a finished task to the node's list. The real programs also name shutdowns and
+    /// migrations, and record failures.
+    fn record_task(&self, host: &Host, action: &str) {
+        let prefix = if self.kind == GuestKind::Qemu {
+            "qm"
+        } else {
+            "vz"
+        };
+        let now = crate::clock::unix_now();
+        let line = format!(
+            "UPID:{}:{:08X}:00000000:{now:08X}:{prefix}{action}:{}:root@pam: {now:08X} OK\n",
+            host.name(),
+            std::process::id(),
+            self.id
+        );
+        let directory = host.path("/var/log/pve/tasks");
+        let written = std::fs::create_dir_all(&directory)
+            .and_then(|()| {
+                std::fs::File::options()
+                    .create(true)
+                    .append(true)
+                    .open(directory.join("index"))
+            })
+            .and_then(|mut list| list.write_all(line.as_bytes()));
+        if let Err(error) = written {
+            eprintln!("unable to write the list of tasks: {error}");
+        }
     }
 
     fn require_unlocked(&self) -> Result<()> {
