@@ -3,7 +3,6 @@
 
 mod mail;
 mod requests;
-mod stranded_report;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,7 +24,6 @@ pub(super) use requests::{
 };
 
 use self::mail::GuestMailQueue;
-use self::stranded_report::StrandedGuestReports;
 use super::{FailoverManager, lock};
 use crate::cluster::peers;
 use crate::master::elector::view::{ElectorView, FencingCertainty};
@@ -49,7 +47,6 @@ pub(super) struct GuestTakeover {
     /// administrator may move it.
     gateway_settled_in: Term,
     mail_queue: GuestMailQueue,
-    stranded_reports: StrandedGuestReports,
 }
 
 impl GuestTakeover {
@@ -73,11 +70,6 @@ impl GuestTakeover {
         let mut lost_nodes = current_lost_nodes(manager, &members);
         let is_suspended = site_maintenance::may_be_active(root);
         let is_left_to_ha = !fencing::of(root).fences_guests();
-        let reported = if is_left_to_ha && !is_suspended && view.is_master {
-            self.stranded_reports.send_new(manager, &lost_nodes)
-        } else {
-            Ok(())
-        };
         // Where ha-manager fences, lowering the quorum by ourselves could give it two quorate sides.
         if is_suspended || is_left_to_ha {
             lost_nodes.retain(|_, lost| lost.declared_dead_at.is_some());
@@ -114,7 +106,7 @@ impl GuestTakeover {
         moves::forget_taken(root, |name| has_caught_up(root, &view, name))?;
         let fetched = self.fetch_gateway(manager, &view);
         self.mail_queue.send_if_due(manager, &view)?;
-        evacuated.and(fetched).and(reported)
+        evacuated.and(fetched)
     }
 
     /// Forgets the nodes that are back or whose state has changed, so that they are dealt with
@@ -453,7 +445,7 @@ pub(super) fn will_report_guests(manager: &FailoverManager, view: &ElectorView) 
             !heartbeat.guests.is_empty() && *heard_at + horizon > view.written_at
         });
 
-    has_stranded_guests
+    (has_stranded_guests && fencing::of(&manager.node.root).fences_guests())
         || locate_gateway(manager, view).is_some_and(|(_, host)| host != view.status.name)
 }
 

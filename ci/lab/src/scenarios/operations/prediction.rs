@@ -107,7 +107,13 @@ pub(super) fn run(rack: &mut Rack) -> Result<()> {
     wait_until_failover_ends(rack, victim)?;
     check()?;
     rack.note(&format!("exactly the guests {predicted:?} run again"));
-    Ok(())
+
+    let mut parts = vec![format!("{} is unreachable", NODE_NAMES[victim])];
+    parts.push("restart on other nodes".to_owned());
+    for id in with_outcome(&prediction, "stays-down") {
+        parts.push(format!("guest {id} stays down"));
+    }
+    rack.wait_for_mail(&parts.iter().map(String::as_str).collect::<Vec<_>>())
 }
 
 /// Each change has a VM of its own, and some more VMs get two.

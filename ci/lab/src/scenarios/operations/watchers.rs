@@ -71,8 +71,8 @@ pub(crate) fn watcher_restores(rack: &mut Rack) -> Result<()> {
     let name = NODE_NAMES[2];
     let is_unreachable = format!("{name} is unreachable");
     if rack.has_ha_manager() {
-        let advice = format!("say `cias dead {name}`");
-        rack.wait_for_mail(&["guest 102 of", "guest 103 of", "STAYS THERE", &advice])?;
+        let advice = format!("`cias dead {name}`");
+        rack.wait_for_mail(&["guest 102 stays down", "guest 103 stays down", &advice])?;
         watch("is not removed: it has guests")?;
         rack.wait_for_mail(&[&is_unreachable, "may still run"])?;
         rack.run_and_show(0, "cias watch nodes --later 999", &["is not removed"])?;

@@ -188,7 +188,7 @@ fn describe_progress(view: &ElectorView, guest_move: &GuestMove) -> String {
 }
 
 /// Sends the lines, together with the timeline of a takeover that is waiting for them.
-pub(super) fn send_mail(manager: &Arc<FailoverManager>, lines: &[String]) {
+fn send_mail(manager: &Arc<FailoverManager>, lines: &[String]) {
     let site = &manager.node.site;
     let here = notify::local_node(&manager.node.root);
     let pending = lock(&manager.pending_timeline).take();

@@ -1,10 +1,12 @@
 //! Whether this node hears the other nodes, a Master and the witness, and has quorum.
 
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::Result;
 use cias_host::clock;
 use cias_host::system::{Sysroot, System};
+use cias_host::wait::within;
 use cias_platform::cluster::members::Members;
 use cias_platform::fencing;
 use cias_status_page::problem::{
@@ -15,11 +17,15 @@ use cias_status_page::promises::PromiseState;
 use super::{Check, Outcome, ProbedNode, warning};
 use crate::cluster::peers;
 use crate::master::elector::view::ElectorView;
+use crate::master::guests::outlook;
 use crate::state::role::is_voting;
 use crate::status::votes::ElectionStatus;
 
 /// How long a boot, or the second node's join, may leave a node without the others.
 const FORMING_TIME: Duration = Duration::from_mins(3);
+
+/// `/etc/pve` may hang after the loss of a node, which must be reported all the same.
+const GUESTS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The other members that are in service, and that the election daemon does not hear.
 #[derive(Default)]
@@ -98,7 +104,7 @@ pub(crate) fn unreachable(name: &str, guests: &[String]) -> Problem {
 
 pub(super) fn check_reachable(
     root: &Sysroot,
-    _: &ProbedNode,
+    node: &ProbedNode,
     unheard: &Unheard,
 ) -> Result<Vec<Problem>> {
     let mut names: Vec<&String> = unheard.lost.iter().collect();
@@ -113,8 +119,23 @@ pub(super) fn check_reachable(
         );
     }
 
-    let problem = |name: &String| unreachable(name, &[]);
+    let problem = |name: &String| unreachable(name, &describe_guests(root, node, name));
     Ok(names.into_iter().map(problem).collect())
+}
+
+fn describe_guests(root: &Sysroot, node: &ProbedNode, lost: &str) -> Vec<String> {
+    /// Keeps threads from piling up behind one that hangs.
+    static READING: Mutex<()> = Mutex::new(());
+
+    let root = root.clone();
+    let site = Arc::clone(&node.site);
+    let lost = lost.to_owned();
+    let sentences = within(GUESTS_TIMEOUT, move || {
+        let _reading = READING.try_lock().ok()?;
+        Some(outlook::describe_loss(&root, &site, &lost))
+    });
+    let unknown = || vec!["what becomes of its guests is not known yet".to_owned()];
+    sentences.flatten().unwrap_or_else(unknown)
 }
 
 pub(super) fn check_quorum(root: &Sysroot, node: &ProbedNode, _: &Unheard) -> Result<Vec<Problem>> {
