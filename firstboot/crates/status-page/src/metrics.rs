@@ -203,6 +203,13 @@ fn write_storage(writer: &mut GaugeWriter, snapshot: &Snapshot) -> fmt::Result {
         "Free space in MooseFS.",
         storage.free_bytes,
     )?;
+    if let Some(bytes) = storage.usable_bytes {
+        writer.single(
+            "moosefs_usable_bytes",
+            "Data that still fits into MooseFS.",
+            bytes,
+        )?;
+    }
     writer.single(
         "moosefs_undergoal_chunks",
         "Chunks with too few copies.",

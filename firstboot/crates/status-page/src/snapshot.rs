@@ -223,6 +223,8 @@ pub struct Storage {
     /// Of the connected chunkservers together. Each copy of a chunk takes its own space.
     pub size_bytes: u64,
     pub free_bytes: u64,
+    /// How much more data fits, with all its copies. A Master of release 0.3.0 does not say.
+    pub usable_bytes: Option<u64>,
     pub chunkservers: usize,
     pub chunkservers_connected: usize,
     /// Chunks with too few copies, including those with none.

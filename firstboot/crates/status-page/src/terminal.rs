@@ -212,10 +212,16 @@ fn describe_election(election: &Election) -> String {
 }
 
 fn describe_storage(storage: &Storage) -> String {
+    let space = match storage.usable_bytes {
+        Some(usable) => format!("space for {}", bytes(usable)),
+        None => format!(
+            "{} of {} free",
+            bytes(storage.free_bytes),
+            bytes(storage.size_bytes)
+        ),
+    };
     format!(
-        "{} of {} free, {} with too few copies",
-        bytes(storage.free_bytes),
-        bytes(storage.size_bytes),
+        "{space}, {} with too few copies",
         count_of(storage.undergoal_chunks, "chunk")
     )
 }

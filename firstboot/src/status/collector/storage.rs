@@ -20,7 +20,7 @@ use crate::master::guests::archive;
 use crate::services::backup::{archive_names, site_storage};
 use crate::services::moosefs::chunks::MetadataClient;
 use crate::services::moosefs::daemon::services_were_stopped;
-use crate::services::moosefs::detect;
+use crate::services::moosefs::{detect, full};
 
 const IDLE_BACKUPS_INTERVAL: Duration = Duration::from_mins(5);
 const VIEWED_BACKUPS_INTERVAL: Duration = Duration::from_mins(1);
@@ -41,7 +41,12 @@ impl Source for MetadataServer {
         let chunkservers = server.usage()?;
         let chunks = server.chunk_matrix(true)?;
 
+        let in_service = chunkservers
+            .iter()
+            .filter(|it| it.is_connected && it.size > 0);
+        let usable_bytes = full::usable_bytes(in_service.map(|it| it.free), site.moosefs.goal);
         let mut storage = Storage {
+            usable_bytes: Some(usable_bytes),
             chunkservers: chunkservers.len(),
             undergoal_chunks: chunks.under_replicated(usize::MAX),
             missing_chunks: chunks.missing(),

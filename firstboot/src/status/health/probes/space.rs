@@ -199,22 +199,31 @@ fn moosefs_problem(mut servers: Vec<ChunkserverUsage>, goal: u8) -> Option<Probl
         ));
     }
 
-    let size: u64 = servers.iter().map(|server| server.size).sum();
-    let free: u64 = servers.iter().map(|server| server.free).sum();
-    let used = percent(size - free, free);
+    let size = full::usable_bytes(servers.iter().map(|server| server.size), goal);
+    let free = full::usable_bytes(servers.iter().map(|server| server.free), goal);
+    let used = percent(size.saturating_sub(free), free);
     if used > WARNING_PERCENT {
         return Some(warning(
             "moosefs",
-            format!("MooseFS is {used} % full: {MOOSEFS_REMEDY}"),
+            format!(
+                "MooseFS is {used} % full, with space for {} of data: {MOOSEFS_REMEDY}",
+                format_gigabytes(free)
+            ),
         ));
     }
 
     // With no more nodes than copies, each node has all data already.
-    let would_copy = servers.len() > goal.into();
-    let address = servers
-        .iter()
-        .find(|it| would_copy && it.stored > free - it.free)?
-        .address;
+    if servers.len() <= goal.into() {
+        return None;
+    }
+    // The largest chunkserver is the hardest to do without.
+    let data = servers.iter().map(|server| server.stored).sum::<u64>() / u64::from(goal.max(1));
+    let capacity = |server: &ChunkserverUsage| server.stored + server.free;
+    servers.sort_by_key(capacity);
+    let address = servers.pop()?.address;
+    if data <= full::usable_bytes(servers.iter().map(capacity), goal) {
+        return None;
+    }
     Some(warning(
         "moosefs-reserve",
         format!(
@@ -246,6 +255,24 @@ mod tests {
             let problem = moosefs_problem(used_gib.iter().map(server).collect(), 2);
             let found = problem.map(|it| format!("{} {}", it.state.as_str(), it.id));
             assert_eq!(found.as_deref().unwrap_or("ok"), wanted, "{used_gib:?}");
+        }
+    }
+
+    #[test]
+    fn space_on_one_large_node_hides_no_shortage() {
+        for (used_and_size_gib, wanted) in [
+            (&[(95, 100), (95, 4000)][..], "moosefs"),
+            (&[(10, 100), (200, 4000), (200, 4000)], "moosefs-reserve"),
+        ] {
+            let server = |(used, size): &(u64, u64)| ChunkserverUsage {
+                address: [10, 0, 0, 1].into(),
+                is_connected: true,
+                stored: used << 30,
+                size: size << 30,
+                free: (size - used) << 30,
+            };
+            let problem = moosefs_problem(used_and_size_gib.iter().map(server).collect(), 2);
+            assert_eq!(problem.unwrap().id, wanted);
         }
     }
 
