@@ -1,23 +1,12 @@
-//! Whether this node's disks work, as the chunkserver, the kernel and SMART see them.
-
-use std::time::Duration;
+//! Whether this node's disks work, as the chunkserver and the kernel see them.
 
 use anyhow::Result;
 use cias_host::mounts::{self, Mount};
-use cias_host::runner::Command;
-use cias_host::system::System;
+use cias_host::system::{Sysroot, System};
 
 use super::{Outcome, ProbedNode, failed, pending};
 use crate::services::disks;
 use crate::services::moosefs::disk_faults::{self, DiskFault};
-
-const SMARTCTL_PROGRAM: &str = "/usr/sbin/smartctl";
-
-/// The bit of its exit code with which smartctl says "DISK FAILING".
-const SMART_FAILING_BIT: i32 = 8;
-
-/// The monitor keeps the deadline. A smartctl that waits for a disk cannot be killed.
-const SMARTCTL_TIMEOUT: Duration = Duration::from_hours(24);
 
 /// The probes that can see a disk fail share this id, so that the failure is one problem.
 fn failure_id(mount_point: &str) -> String {
@@ -99,32 +88,19 @@ pub(super) fn check_mounted(system: &System, node: &ProbedNode) -> Result<Outcom
     Ok(Some(points.iter().map(problem).collect()))
 }
 
-/// A disk without SMART, or one that sleeps, has other bits in the exit code.
-pub(super) fn ask_smart(system: &System, _: &ProbedNode) -> Result<Outcome> {
-    let root = &system.root;
-    if !root.exists(SMARTCTL_PROGRAM) {
-        return Ok(None);
-    }
-
-    let mut problems = Vec::new();
-    for name in root.try_list_dir("/sys/block")? {
-        let is_removable = root
-            .read_trimmed(&format!("/sys/block/{name}/removable"))
-            .is_some_and(|it| it == "1");
-        if is_removable || !root.exists(&format!("/sys/block/{name}/device")) {
-            continue;
-        }
-        let device = format!("/dev/{name}");
-        let ask = Command::new("smartctl").args(["-H", "-n", "standby", &device]);
-        if system.runner.output(&ask.timeout(SMARTCTL_TIMEOUT))?.code & SMART_FAILING_BIT != 0 {
-            let message = format!("SMART says that {device} is failing: replace the disk");
-            problems.push(
-                failed(format!("smart:{name}"), message)
-                    .with_command(format!("smartctl -a {device}")),
-            );
-        }
-    }
-    Ok(Some(problems))
+/// The names of this node's disks, without removable ones and the hidden paths to an NVMe drive.
+pub(super) fn fixed_disks(root: &Sysroot) -> Result<Vec<String>> {
+    let mut names = root.try_list_dir("/sys/block")?;
+    names.retain(|name| {
+        let has_flag = |flag: &str| {
+            root.read_trimmed(&format!("/sys/block/{name}/{flag}"))
+                .is_some_and(|it| it == "1")
+        };
+        root.exists(&format!("/sys/block/{name}/device"))
+            && !has_flag("removable")
+            && !has_flag("hidden")
+    });
+    Ok(names)
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 mod alarms;
 mod backup_storages;
 mod backups;
+mod bonds;
 mod calendar;
 mod certificates;
 pub(crate) mod comparison;
@@ -25,6 +26,9 @@ mod platform;
 mod qdevice;
 mod recovery;
 mod redundancy;
+mod services;
+mod slow_storage;
+mod smart;
 mod space;
 pub(crate) mod storage;
 mod storage_access;
@@ -67,7 +71,9 @@ pub(crate) static PROBES: &[Probe] = &[
     Probe::new(Disks, "chunkserver", 10, || Box::new(disks::ask_chunkserver)).instant(),
     Probe::new(Disks, "file-systems", 15, || Box::new(disks::check_file_systems)).instant(),
     Probe::new(Disks, "mounts", 10, || Box::new(disks::check_mounted)),
-    Probe::new(Disks, "smart", 40, || Box::new(disks::ask_smart)).certain(),
+    Probe::new(Disks, "smart", 40, || Box::new(smart::check)).certain(),
+    Probe::new(Disks, "slow-disks", 15, stateful::<slow_storage::SlowDisks>).certain(),
+    Probe::new(Writes, "packet-loss", 5, stateful::<slow_storage::PacketLoss>).certain(),
     Probe::new(Space, "space", 15, || Box::new(space::check_file_systems)).instant(),
     Probe::new(Space, "thin-pools", 30, || Box::new(space::check_thin_pools)).certain(),
     Probe::new(Space, "moosefs", 10, stateful::<space::MooseFsSpace>).of_site(),
@@ -76,6 +82,8 @@ pub(crate) static PROBES: &[Probe] = &[
     Probe::new(Redundancy, COPIES_PROBLEM, 10, stateful::<redundancy::Copies>).of_site(),
     Probe::new(Redundancy, "survival", 10, stateful::<survival::Survival>).of_site().certain(),
     Probe::new(Redundancy, "networks", 15, || Box::new(networks::check)),
+    Probe::new(Redundancy, "bond-links", 10, || Box::new(bonds::check)),
+    Probe::new(Cluster, services::SERVICES_PROBE, 20, || Box::new(services::check)),
     Probe::new(Gateway, "gateway", 10, stateful::<gateway::GatewayService>).of_site(),
     Probe::new(Backups, "backups", 10, || Box::new(backups::check)),
     Probe::new(Backups, "backup-storages", 20, || Box::new(backup_storages::check_own)),
@@ -417,6 +425,14 @@ fn pending(id: impl Into<String>, message: impl Into<String>) -> Problem {
 /// One problem for all `sentences`, if there are any.
 fn joined(kind: FindingKind, id: &str, sentences: &[String]) -> Option<Problem> {
     (!sentences.is_empty()).then(|| Problem::of_kind(kind, id, sentences.join("; ")))
+}
+
+/// The state and the id of each problem.
+#[cfg(test)]
+fn summary(outcome: Result<Outcome>) -> String {
+    let problems = outcome.unwrap().unwrap_or_default();
+    let describe = |it: &Problem| format!("{} {}", it.state.as_str(), it.id);
+    problems.iter().map(describe).collect::<Vec<_>>().join(", ")
 }
 
 #[cfg(test)]

@@ -1,18 +1,25 @@
-//! Whether this node has the site's `[[networks]]`, and reaches the other nodes in each. corosync
-//! and `MooseFS` go on without one, so nothing else would show that it has failed.
+//! Whether this node has the site's `[[networks]]`, and reaches the other nodes in each and on each
+//! link of corosync. corosync and `MooseFS` go on without one, so nothing else would show its loss.
+
+use std::collections::BTreeMap;
 
 use anyhow::Result;
+use cias_host::parallel::parallel_map;
+use cias_host::runner::Command;
 use cias_host::system::System;
 use cias_platform::cluster::members::Members;
 use cias_site::Network;
 use cias_site::networks::{DEFAULT_MTU, ExtraNetwork, Traffic};
+use cias_status_page::promises::Problem;
 
 use super::{Outcome, ProbedNode, warning};
 use crate::cluster::networks::{MISSING_NETWORK_REMEDY, answering_nodes, links, own_addresses};
 use crate::cluster::peers::{self, ClusterPeer};
 
+const MAX_PARALLEL_PINGS: usize = 16;
+
 pub(super) fn check(system: &System, node: &ProbedNode) -> Result<Outcome> {
-    if node.site.networks.is_empty() {
+    if node.site.networks.is_empty() && !links::are_redundant(&system.root) {
         return Ok(None);
     }
     let me = &node.identity.name;
@@ -37,7 +44,48 @@ pub(super) fn check(system: &System, node: &ProbedNode) -> Result<Outcome> {
         );
         problems.push(warning("lan", message));
     }
+    problems.extend(check_added_links(system, node, &others)?);
     Ok(Some(problems))
+}
+
+/// Checks the links of corosync that an administrator has added outside the site's networks.
+fn check_added_links(
+    system: &System,
+    node: &ProbedNode,
+    others: &[ClusterPeer],
+) -> Result<Vec<Problem>> {
+    let mut targets = Vec::new();
+    for peer in others {
+        for (link, address) in links::of_member(&system.root, &peer.name)? {
+            let mut subnets = node.site.networks.iter().filter_map(|it| it.subnet);
+            if address != peer.address && !subnets.any(|subnet| subnet.contains(address)) {
+                targets.push((link, peer.name.as_str(), address));
+            }
+        }
+    }
+
+    let outputs = parallel_map(&targets, MAX_PARALLEL_PINGS, |(_, _, address)| {
+        let ping = Command::new("ping").args(["-n", "-c", "1", "-w", "2"]);
+        system.runner.output(&ping.arg(address.to_string()))
+    });
+    let mut dead_links: BTreeMap<_, Vec<&str>> = BTreeMap::new();
+    for ((link, name, _), output) in targets.into_iter().zip(outputs) {
+        if output?.code != 0 {
+            dead_links.entry(link).or_default().push(name);
+        }
+    }
+
+    let mut problems = Vec::new();
+    for (link, names) in dead_links {
+        let message = format!(
+            "corosync's link {link} to {} is dead: check the cables and the switch",
+            names.join(", ")
+        );
+        problems.push(
+            warning(format!("corosync-link:{link}"), message).with_command("corosync-cfgtool -n"),
+        );
+    }
+    Ok(problems)
 }
 
 /// The rest of a sentence that begins with this node's name.
@@ -106,8 +154,25 @@ fn unreachable(
 mod tests {
     use cias_platform::programs::Pve9Fake;
 
+    use super::super::{example_node, summary};
     use super::*;
     use crate::cluster::networks::tests::{commands, identity, site, two_nodes};
+
+    #[test]
+    fn a_link_of_corosync_is_checked_although_the_site_file_lacks_it() {
+        let dead = || commands().fails("ping -n -c 1 -w 2 172.16.0.2", 1, "");
+        for (fake, b_online, wanted) in [
+            (commands(), 1, ""),
+            (dead(), 1, "warning corosync-link:1"),
+            (dead(), 0, ""),
+        ] {
+            let tree = two_nodes(b_online);
+            assert_eq!(
+                summary(check(&fake.on(tree.root()), &example_node())),
+                wanted
+            );
+        }
+    }
 
     #[test]
     fn each_fault_is_told_from_the_others() {

@@ -1,0 +1,119 @@
+//! Whether the daemons of Proxmox VE run. Guests go on without them, so a stopped one is easily
+//! missed. The cluster stack, ha-manager and units that have failed have checks of their own.
+
+use anyhow::{Result, ensure};
+use cias_host::runner::Command;
+use cias_host::system::System;
+use cias_platform::{Platform, init};
+
+use super::{Outcome, ProbedNode, pending, warning};
+
+pub(super) const SERVICES_PROBE: &str = "stopped-services";
+
+const SCHEDULER: &str = "pvescheduler";
+
+/// Each service, and what fails without it.
+const SERVICES: [(&str, &str); 6] = [
+    ("pvedaemon", "nobody can log in to its web interface or API"),
+    ("pveproxy", "its web interface and API do not answer"),
+    ("pvestatd", "the web interface shows no state of its guests"),
+    (SCHEDULER, "no backup or replication job starts there"),
+    ("qmeventd", "VMs that shut down are not cleaned up"),
+    ("spiceproxy", "SPICE consoles do not open"),
+];
+
+pub(super) fn check(system: &System, node: &ProbedNode) -> Result<Outcome> {
+    let root = &system.root;
+    let mut problems = Vec::new();
+    for (service, effect) in SERVICES {
+        // An administrator who has disabled a service does not want it.
+        if !init::is_enabled(root, service) || !is_stopped(system, service)? {
+            continue;
+        }
+        if node.is_setting_up || init::is_shutting_down(root) {
+            let message = "the services of Proxmox VE are starting or stopping";
+            return Ok(Some(vec![pending(SERVICES_PROBE, message)]));
+        }
+
+        let message = format!("the service {service} is stopped: {effect}");
+        let start = init::command_advice(root, service, "start");
+        problems.push(
+            warning(format!("service:{service}"), message).with_command(start.trim_matches('`')),
+        );
+    }
+    Ok(Some(problems))
+}
+
+fn is_stopped(system: &System, service: &str) -> Result<bool> {
+    let root = &system.root;
+    if Platform::of(root) == Platform::Pve3 {
+        // The two proxies keep their pid files in a directory of their user.
+        let runs = ["/var/run", "/var/run/pveproxy"].iter().any(|directory| {
+            root.is_process_running(&format!("{directory}/{service}.pid"), service)
+        });
+        return Ok(!runs && root.try_exists(&format!("/usr/bin/{service}"))?);
+    }
+
+    if unit_state(system, service)? != "inactive" {
+        return Ok(false);
+    }
+    // After a boot, the scheduler waits until all guests have started.
+    Ok(service != SCHEDULER || unit_state(system, "pve-guests")? != "activating")
+}
+
+fn unit_state(system: &System, service: &str) -> Result<String> {
+    let output = system
+        .runner
+        .output(&Command::new("systemctl").args(["is-active", service]))?;
+    let state = output.stdout.trim();
+    ensure!(
+        output.code == 0 || !state.is_empty(),
+        "asking systemd about {service}: {}",
+        output.failure()
+    );
+    Ok(state.to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use cias_host::testing::Tree;
+    use cias_platform::programs::{Fake, Pve9Fake};
+
+    use super::super::{example_node, summary};
+    use super::*;
+
+    #[test]
+    fn a_unit_that_is_enabled_and_waits_for_nothing_must_run() {
+        let tree = Tree::from_text(
+            "/usr/lib/systemd/system/pvescheduler.service = x\n/usr/lib/systemd/system/pveproxy.service = x\n\
+             /etc/systemd/system/multi-user.target.wants/pvescheduler.service = x\n",
+        );
+        cias_platform::testing::mark_as_pve9(&tree.root());
+        for (scheduler, guests, wanted) in [
+            ("active", "active", ""),
+            ("inactive", "activating", ""),
+            ("inactive", "active", "warning service:pvescheduler"),
+        ] {
+            let fake = Pve9Fake::default()
+                .prints("systemctl is-active pveproxy", "inactive")
+                .prints("systemctl is-active pvescheduler", scheduler)
+                .prints("systemctl is-active pve-guests", guests);
+            assert_eq!(
+                summary(check(&fake.on(tree.root()), &example_node())),
+                wanted
+            );
+        }
+    }
+
+    #[test]
+    fn without_systemd_the_pid_file_must_name_the_daemon() {
+        for (process, wanted) in [("pveproxy", ""), ("bash", "warning service:pveproxy")] {
+            let tree = Tree::from_text(&format!(
+                "/etc/init.d/pveproxy = x\n/etc/rc2.d/S20pveproxy = x\n/usr/bin/pveproxy = x\n\
+                 /var/run/pveproxy/pveproxy.pid = 7\n/proc/7/stat = 7 ({process}) S\n"
+            ));
+            let outcome = check(&Fake::default().on(tree.root()), &example_node());
+            assert_eq!(summary(outcome), wanted);
+        }
+    }
+}
