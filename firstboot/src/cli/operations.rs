@@ -21,6 +21,7 @@ use crate::operations::{
     remove, repair, revert, rotate, run_operation, serve_request, site_maintenance, upgrade,
 };
 use crate::services::moosefs::write_probe;
+use crate::status::health::alerts;
 
 /// The exit codes that most operations share, followed by `examples`.
 pub(super) fn after_help(examples: &[&str]) -> String {
@@ -229,6 +230,9 @@ Examples:
     /// Answer another node's doctor
     #[command(hide = true)]
     Consult,
+    /// Send the alerts of another node
+    #[command(hide = true)]
+    SendAlerts,
     /// Make one synced write to the shared storage; the status collector runs it
     #[command(hide = true)]
     WriteProbe {
@@ -417,6 +421,7 @@ pub(super) fn dispatch(root: &Sysroot, operation: OperationCommand) -> Result<()
         OperationCommand::Recover(args) => args.run(root),
         OperationCommand::Obey => serve_request(root),
         OperationCommand::Consult => doctor::serve_request(root),
+        OperationCommand::SendAlerts => alerts::serve_request(root),
         OperationCommand::WriteProbe { dry_run } => write_probe::run(root, dry_run),
         OperationCommand::AwaitVerdict => rejoin::wait_for_membership_verdict(root),
     }

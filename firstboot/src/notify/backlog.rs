@@ -1,6 +1,8 @@
 //! The messages that have not left this node: in our queue, in postfix's, or refused for good.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::io::{ErrorKind, Read};
 
 use anyhow::Result;
 use cias_host::system::Sysroot;
@@ -11,27 +13,63 @@ use super::{NotifyChannel, SendOutcome, queue};
 
 const POSTFIX_SPOOL: &str = "/var/spool/postfix";
 
+/// The headers and the first lines of a message fit into this. Other programs' mails may be large.
+const MESSAGE_HEAD_BYTES: u64 = 64 << 10;
+
 /// The names of the messages that wait for `channel`. A message keeps its name while it waits.
 pub(crate) fn waiting_messages(root: &Sysroot, channel: NotifyChannel) -> Result<BTreeSet<String>> {
+    Ok(waiting_files(root, channel)?.into_keys().collect())
+}
+
+/// Whether a message with `text` near its beginning may still wait for `channel`.
+pub(crate) fn holds_text(root: &Sysroot, channel: NotifyChannel, text: &str) -> Result<bool> {
+    // One listing can miss a message that postfix moves to another queue.
+    let mut paths = waiting_files(root, channel)?;
+    paths.extend(waiting_files(root, channel)?);
+
+    for path in paths.values() {
+        let file = match File::open(root.path(path)) {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(true),
+            opened => opened?,
+        };
+        let mut head = Vec::new();
+        file.take(MESSAGE_HEAD_BYTES).read_to_end(&mut head)?;
+        if String::from_utf8_lossy(&head).contains(text) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// The path of each waiting message, by its name.
+fn waiting_files(root: &Sysroot, channel: NotifyChannel) -> Result<BTreeMap<String, String>> {
+    let mut paths = BTreeMap::new();
+    for directory in queue::QUEUE_DIRS {
+        add_queue_files(root, directory, &mut paths)?;
+    }
     let suffix = format!("-{}.json", channel.as_str());
-    let mut names = BTreeSet::from_iter(root.try_list_dir(queue::QUEUE_DIR)?);
-    names.retain(|name| name.ends_with(&suffix) && !name.starts_with('.'));
+    paths.retain(|name, _| name.ends_with(&suffix) && !name.starts_with('.'));
 
     if channel == NotifyChannel::Mail {
         for queue in ["maildrop", "incoming", "active", "deferred"] {
-            add_queue_files(root, &format!("{POSTFIX_SPOOL}/{queue}"), &mut names)?;
+            add_queue_files(root, &format!("{POSTFIX_SPOOL}/{queue}"), &mut paths)?;
         }
     }
-    Ok(names)
+    Ok(paths)
 }
 
 /// postfix spreads some queues over directories whose names have one letter.
-fn add_queue_files(root: &Sysroot, directory: &str, names: &mut BTreeSet<String>) -> Result<()> {
+fn add_queue_files(
+    root: &Sysroot,
+    directory: &str,
+    paths: &mut BTreeMap<String, String>,
+) -> Result<()> {
     for name in root.try_list_dir(directory)? {
+        let path = format!("{directory}/{name}");
         if name.len() == 1 {
-            add_queue_files(root, &format!("{directory}/{name}"), names)?;
+            add_queue_files(root, &path, paths)?;
         } else {
-            names.insert(name);
+            paths.insert(name, path);
         }
     }
     Ok(())

@@ -383,6 +383,20 @@ impl Event {
         }
     }
 
+    /// Begins the subject with the unreachable nodes that have caused the event, if there are any.
+    #[must_use]
+    pub(crate) fn after_loss_of(self, nodes: &[String]) -> Self {
+        let cause = match nodes {
+            [] => return self,
+            [node] => format!("{node} is unreachable"),
+            [others @ .., last] => format!("{} and {last} are unreachable", others.join(", ")),
+        };
+        Self {
+            subject: format!("{cause}: {}", self.subject),
+            ..self
+        }
+    }
+
     /// This node, `here`, had a majority and could not take over.
     pub(crate) fn takeover_failed(
         site: &Site,
@@ -559,7 +573,7 @@ fn join_escaped_lines(details: &[String]) -> String {
 }
 
 /// The node that sends an event.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LocalNode {
     /// The node's FQDN; before it has one, the server's host name.
     pub node: String,

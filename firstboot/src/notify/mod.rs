@@ -62,8 +62,8 @@ pub(crate) fn deduplication_key(reason: &str) -> String {
         .collect()
 }
 
-/// Which failures of this node were reported, and when, in Unix time. The file survives a reboot.
-const SENT_FAILURES_FILE: &str = "/var/lib/cias/notify/told.json";
+/// The file beside the queue that says which failures of this node were reported, and when.
+const SENT_FAILURES_NAME: &str = "told.json";
 
 /// A channel to the administrator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -121,35 +121,58 @@ impl NotifyChannel {
 /// Sends the event now, on every channel. Returns the channels that failed and for which the event
 /// was queued.
 pub(crate) fn send_event(system: &System, site: &Site, event: Event) -> Vec<NotifyChannel> {
-    let event = with_timestamp(event);
-    timeline::record(&system.root, &event);
-    let from = host_name(&system.root);
+    let mut handovers = hand_over(system, site, &with_timestamp(event));
+    handovers.retain(|_, handover| *handover == Handover::Queued);
+    handovers.into_keys().collect()
+}
 
-    let mut queued = Vec::new();
-    for channel in NotifyChannel::configured(site) {
-        match channel.send(system, site, &from, &event) {
-            None | Some(SendOutcome::Accepted) => {}
-            Some(SendOutcome::PermanentFailure(reason)) => {
-                warn_undelivered(channel, &event, &format!("was not taken: {reason}"));
-            }
-            Some(SendOutcome::TemporaryFailure(reason)) => {
+/// Where a message is after the first try.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Handover {
+    /// With postfix, or with the webhook's server.
+    Accepted,
+    Queued,
+    Lost,
+}
+
+/// Sends an event that has its time, on every channel.
+pub(crate) fn hand_over(
+    system: &System,
+    site: &Site,
+    event: &Event,
+) -> BTreeMap<NotifyChannel, Handover> {
+    timeline::record(&system.root, event);
+    let channels = NotifyChannel::configured(site).into_iter();
+    channels
+        .map(|channel| (channel, send_or_queue(system, site, channel, event)))
+        .collect()
+}
+
+fn send_or_queue(system: &System, site: &Site, channel: NotifyChannel, event: &Event) -> Handover {
+    let from = host_name(&system.root);
+    match channel.send(system, site, &from, event) {
+        None | Some(SendOutcome::Accepted) => Handover::Accepted,
+        Some(SendOutcome::PermanentFailure(reason)) => {
+            warn_undelivered(channel, event, &format!("was not taken: {reason}"));
+            Handover::Lost
+        }
+        Some(SendOutcome::TemporaryFailure(reason)) => {
+            warn_undelivered(
+                channel,
+                event,
+                &format!("was not sent and is kept: {reason}"),
+            );
+            if let Err(error) = queue::enqueue(system, channel, &from, event, unix_now()) {
                 warn_undelivered(
                     channel,
-                    &event,
-                    &format!("was not sent and is kept: {reason}"),
+                    event,
+                    &format!("could not be kept and is lost: {error:#}"),
                 );
-                if let Err(error) = queue::enqueue(system, channel, &from, &event, unix_now()) {
-                    warn_undelivered(
-                        channel,
-                        &event,
-                        &format!("could not be kept and is lost: {error:#}"),
-                    );
-                }
-                queued.push(channel);
+                return Handover::Lost;
             }
+            Handover::Queued
         }
     }
-    queued
 }
 
 /// Mails the event to another `address`, once. Returns a sentence if that fails.
@@ -182,10 +205,10 @@ pub(crate) fn send_event_rate_limited(
     event: Event,
 ) -> Vec<NotifyChannel> {
     let key = format!("{:?} {}", event.kind, deduplication_key(&event.reason));
-    let created = files::create_dir(&system.root.path(queue::QUEUE_DIR), 0o700);
-    match created
-        .and_then(|()| admit_with_file(&system.root.path(SENT_FAILURES_FILE), &key, unix_now()))
-    {
+    let admitted = queue::in_writable_dir(&system.root, |directory| {
+        admit_with_file(&directory.join(SENT_FAILURES_NAME), &key, unix_now())
+    });
+    match admitted {
         Ok(true) => send_event(system, site, event),
         Ok(false) => Vec::new(),
         Err(error) => {
@@ -233,7 +256,7 @@ fn host_name(root: &Sysroot) -> String {
 }
 
 /// Sets the event's time, unless it has one.
-fn with_timestamp(mut event: Event) -> Event {
+pub(crate) fn with_timestamp(mut event: Event) -> Event {
     if event.time.is_empty() {
         event.time = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
     }

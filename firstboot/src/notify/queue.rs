@@ -2,6 +2,7 @@
 //! with exponential backoff, even after a reboot.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context, Result};
@@ -12,9 +13,15 @@ use cias_site::Site;
 use serde::{Deserialize, Serialize};
 
 use super::{Event, NotifyChannel, SendOutcome, warn_undelivered};
+use crate::state::runtime::RUN_DIR;
 
 /// Only root may read this directory.
 pub(super) const QUEUE_DIR: &str = "/var/lib/cias/notify";
+
+/// Takes the place of [`QUEUE_DIR`] while the system disk is full or read-only.
+const MEMORY_QUEUE_DIR: &str = "/run/cias/notify";
+
+pub(super) const QUEUE_DIRS: [&str; 2] = [QUEUE_DIR, MEMORY_QUEUE_DIR];
 
 /// Beyond this, the oldest messages are dropped for new ones.
 const MAX_QUEUED_MESSAGES: usize = 100;
@@ -51,17 +58,18 @@ pub(super) fn enqueue(
     since: u64,
 ) -> Result<()> {
     let root = &system.root;
-    files::create_dir(&root.path(QUEUE_DIR), 0o700)?;
-
-    let names = queued_file_names(root);
-    let excess = (names.len() + 1).saturating_sub(MAX_QUEUED_MESSAGES);
-    for name in &names[..excess] {
+    let paths = queued_files(root);
+    let excess = (paths.len() + 1).saturating_sub(MAX_QUEUED_MESSAGES);
+    for path in &paths[..excess] {
         let subject =
-            read_queued(root, name).map_or_else(|_| name.clone(), |item| item.event.subject);
+            read_queued(root, path).map_or_else(|_| path.clone(), |item| item.event.subject);
         logging::record_warning(&format!(
             "the message {subject:?} is dropped: {MAX_QUEUED_MESSAGES} wait in {QUEUE_DIR}, and it is the oldest"
         ));
-        files::remove(&root.path(&queue_path(name)))?;
+        // A read-only disk must not keep the new message out.
+        if let Err(error) = files::remove(&root.path(path)) {
+            logging::record_warning(&format!("{error:#}"));
+        }
     }
 
     let item = QueuedMessage {
@@ -79,31 +87,42 @@ pub(super) fn enqueue(
         std::process::id(),
         channel.as_str()
     );
-    files::write(
-        &root.path(&queue_path(&name)),
-        serde_json::to_vec(&item)?,
-        0o600,
-    )
+    let json = serde_json::to_vec(&item)?;
+    in_writable_dir(root, |directory| {
+        files::write(&directory.join(&name), &json, 0o600)
+    })
 }
 
-fn queue_path(name: &str) -> String {
-    format!("{QUEUE_DIR}/{name}")
+/// Runs `write` in the queue's directory on the disk, and if that fails, in the one in memory.
+pub(super) fn in_writable_dir<T>(root: &Sysroot, write: impl Fn(&Path) -> Result<T>) -> Result<T> {
+    let write_in = |directory: &str| {
+        let directory = root.path(directory);
+        files::create_dir(&directory, 0o700)?;
+        write(&directory)
+    };
+    write_in(QUEUE_DIR).or_else(|_| {
+        files::create_dir(&root.path(RUN_DIR), 0o755)?;
+        write_in(MEMORY_QUEUE_DIR)
+    })
 }
 
-/// The names of the queued files, the oldest first.
-fn queued_file_names(root: &Sysroot) -> Vec<String> {
+/// The paths of the queued files, the oldest first.
+fn queued_files(root: &Sysroot) -> Vec<String> {
     let is_ours = |name: &String| {
         !name.starts_with('.') && (name.ends_with("-mail.json") || name.ends_with("-webhook.json"))
     };
-    root.list_dir(QUEUE_DIR)
-        .into_iter()
-        .filter(is_ours)
-        .collect()
+    let mut paths = BTreeMap::new();
+    for directory in QUEUE_DIRS {
+        for name in root.list_dir(directory).into_iter().filter(is_ours) {
+            let path = format!("{directory}/{name}");
+            paths.insert(name, path);
+        }
+    }
+    paths.into_values().collect()
 }
 
-fn read_queued(root: &Sysroot, name: &str) -> Result<QueuedMessage> {
-    let path = queue_path(name);
-    serde_json::from_str(&root.read_text(&path)?).with_context(|| format!("reading {path}"))
+fn read_queued(root: &Sysroot, path: &str) -> Result<QueuedMessage> {
+    serde_json::from_str(&root.read_text(path)?).with_context(|| format!("reading {path}"))
 }
 
 /// Retries the queued messages.
@@ -171,29 +190,29 @@ impl QueueSender {
             }
 
             let suffix = format!("-{}.json", channel.as_str());
-            for name in queued_file_names(&system.root)
+            for path in queued_files(&system.root)
                 .iter()
-                .filter(|name| name.ends_with(&suffix))
+                .filter(|path| path.ends_with(&suffix))
             {
                 // If one message fails, the next one on the same channel would fail too.
                 let is_finished =
-                    self.finished.contains(name) || self.send(system, site, name, now);
+                    self.finished.contains(path) || self.send(system, site, path, now);
                 if !is_finished {
                     break;
                 }
-                self.remove_finished(system, name);
+                self.remove_finished(system, path);
             }
         }
     }
 
-    fn remove_finished(&mut self, system: &System, name: &str) {
-        match files::remove(&system.root.path(&queue_path(name))) {
+    fn remove_finished(&mut self, system: &System, path: &str) {
+        match files::remove(&system.root.path(path)) {
             Ok(()) => {
-                self.finished.remove(name);
+                self.finished.remove(path);
             }
             Err(error) => {
                 // Warn once for each message, not once for each pass.
-                let is_first_failure = self.finished.insert(name.to_owned());
+                let is_first_failure = self.finished.insert(path.to_owned());
                 if is_first_failure {
                     logging::record_warning(&format!("{error:#}"));
                 }
@@ -202,8 +221,8 @@ impl QueueSender {
     }
 
     /// Sends one message; returns false if it must be tried again.
-    fn send(&mut self, system: &System, site: &Site, name: &str, now: Duration) -> bool {
-        let item = match read_queued(&system.root, name) {
+    fn send(&mut self, system: &System, site: &Site, path: &str, now: Duration) -> bool {
+        let item = match read_queued(&system.root, path) {
             Ok(item) => item,
             Err(error) => {
                 logging::record_warning(&format!("a kept message is dropped: {error:#}"));

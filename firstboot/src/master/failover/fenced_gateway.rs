@@ -168,7 +168,7 @@ fn report_staying(manager: &Arc<FailoverManager>, id: u32, node: &str, why: &str
 
     let here = notify::local_node(&manager.node.root);
     let event = Event::guests_moved(&manager.node.site, &here, &[line]);
-    manager.notify(notify::send_event, event);
+    manager.notify_of_failover(event);
 }
 
 #[cfg(test)]

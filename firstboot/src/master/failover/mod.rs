@@ -53,6 +53,7 @@ use super::elector::view::{
 use super::guests::absence::AbsenceTracker;
 use super::shutdown::FINAL_COPY_REQUEST;
 use super::{MASTER_LOG, channel, daemon};
+use crate::cluster::peers;
 use crate::notify::{self, Event};
 use crate::services::moosefs::daemon::{MfsDaemon, services_were_stopped};
 use crate::services::moosefs::dialect::Dialect;
@@ -344,6 +345,18 @@ impl FailoverManager {
             // opened.
             let _ = manager.with_log(|system| Ok(send(system, &manager.node.site, event)));
         });
+    }
+
+    /// Sends an event about a failover, with the lost nodes in its subject.
+    fn notify_of_failover(self: &Arc<Self>, event: Event) {
+        let root = &self.node.root;
+        let mut lost = Vec::new();
+        if let Some(view) = ElectorView::read_fresh(root) {
+            let mut members = peers::all_or_warn(root);
+            members.retain(|peer| !peer.in_maintenance && !view.is_reachable(&peer.name));
+            lost.extend(members.into_iter().map(|peer| peer.name));
+        }
+        self.notify(notify::send_event, event.after_loss_of(&lost));
     }
 
     /// Runs the metadata server if this node is elected. Otherwise stops it, and follows the

@@ -114,10 +114,12 @@ fn send_pending_timeline(manager: &Arc<FailoverManager>, is_due: impl Fn(Term) -
     let pending = lock(&manager.pending_timeline).take_if(|timeline| is_due(timeline.term));
     if let Some(timeline) = pending {
         let here = notify::local_node(&manager.node.root);
-        manager.notify(
-            notify::send_event,
-            Event::master_moved(&manager.node.site, &here, timeline.term, &timeline.lines),
-        );
+        manager.notify_of_failover(Event::master_moved(
+            &manager.node.site,
+            &here,
+            timeline.term,
+            &timeline.lines,
+        ));
     }
 }
 

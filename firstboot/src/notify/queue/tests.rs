@@ -55,7 +55,7 @@ fn the_backoff_grows_and_sent_messages_leave_the_queue() {
     // After a boot no pause is known.
     QueueSender::new(1).retry_due_at(&system, &site, seconds(0));
     assert_eq!(takes.lines().len(), 2);
-    assert!(queued_file_names(&system.root).is_empty());
+    assert!(queued_files(&system.root).is_empty());
 }
 
 #[test]
@@ -84,7 +84,7 @@ fn each_channel_backs_off_on_its_own() {
     );
     sender.retry_due_at(&system, &site, seconds(31));
     assert!(fake.lines().len() == 2 && fake.lines()[1].starts_with("wget "));
-    assert_eq!(queued_file_names(&system.root).len(), 1);
+    assert_eq!(queued_files(&system.root).len(), 1);
 }
 
 #[test]
@@ -106,7 +106,7 @@ fn the_queue_is_bounded_in_size_and_age_and_drops_permanent_failures() {
         )
         .unwrap();
     }
-    assert_eq!(queued_file_names(&system.root).len(), MAX_QUEUED_MESSAGES);
+    assert_eq!(queued_files(&system.root).len(), MAX_QUEUED_MESSAGES);
     let text = log.text();
     assert_eq!(
         text.matches("is dropped: 100 wait in /var/lib/cias/notify")
@@ -116,7 +116,7 @@ fn the_queue_is_bounded_in_size_and_age_and_drops_permanent_failures() {
     );
     QueueSender::new(1).retry_due_at(&system, &site, seconds(0));
     assert!(
-        queued_file_names(&system.root).is_empty(),
+        queued_files(&system.root).is_empty(),
         "no such address: for good"
     );
     assert_eq!(fake.lines().len(), MAX_QUEUED_MESSAGES);
@@ -138,14 +138,14 @@ fn the_queue_is_bounded_in_size_and_age_and_drops_permanent_failures() {
         60,
     )
     .unwrap();
-    std::fs::write(system.root.path(&queue_path("1-mail.json")), "{").unwrap();
+    std::fs::write(system.root.path(&format!("{QUEUE_DIR}/1-mail.json")), "{").unwrap();
     QueueSender::new(1).retry_due_at(&system, &site, seconds(0));
     let lines = fake.lines();
     assert!(
         lines.len() == MAX_QUEUED_MESSAGES + 1 && lines[MAX_QUEUED_MESSAGES].starts_with("wget "),
         "{lines:?}"
     );
-    assert!(queued_file_names(&system.root).is_empty());
+    assert!(queued_files(&system.root).is_empty());
     let text = log.text();
     assert!(
         text.contains("is dropped: it waited for 3 days") && !text.contains("T0KEN"),
@@ -168,9 +168,7 @@ fn a_queued_message_is_private_to_root_and_holds_no_url() {
         unix_now(),
     )
     .unwrap();
-    let file = system
-        .root
-        .path(&queue_path(&queued_file_names(&system.root)[0]));
+    let file = system.root.path(&queued_files(&system.root)[0]);
     assert_eq!(
         std::fs::metadata(&file).unwrap().permissions().mode() & 0o777,
         0o600
@@ -187,7 +185,7 @@ fn a_queued_message_is_private_to_root_and_holds_no_url() {
     let without = example_site();
     QueueSender::new(1).retry_due_at(&system, &without, seconds(0));
     assert!(
-        queued_file_names(&system.root).is_empty() && fake.lines().is_empty(),
+        queued_files(&system.root).is_empty() && fake.lines().is_empty(),
         "the site has no webhook any more"
     );
 }
@@ -209,7 +207,7 @@ fn a_message_whose_file_cannot_be_removed_is_sent_once_and_keeps_no_other_waitin
         )
         .unwrap();
     }
-    let file = root.path(&queue_path(&queued_file_names(&root)[0]));
+    let file = root.path(&queued_files(&root)[0]);
     let kept = std::fs::read(&file).unwrap();
     // A directory in its place makes the removal fail.
     let in_the_way = file.clone();
@@ -223,9 +221,9 @@ fn a_message_whose_file_cannot_be_removed_is_sent_once_and_keeps_no_other_waitin
     let system = fake.on(root.clone());
     let mut sender = QueueSender::new(1);
     sender.retry_due_at(&system, &site, seconds(0));
-    assert_eq!((fake.lines().len(), queued_file_names(&root).len()), (2, 1));
+    assert_eq!((fake.lines().len(), queued_files(&root).len()), (2, 1));
     std::fs::remove_dir(&file).unwrap();
     std::fs::write(&file, kept).unwrap();
     sender.retry_due_at(&system, &site, seconds(60));
-    assert_eq!((fake.lines().len(), queued_file_names(&root).len()), (2, 0));
+    assert_eq!((fake.lines().len(), queued_files(&root).len()), (2, 0));
 }

@@ -1,23 +1,24 @@
-//! Mails each problem once when it begins, and once when it ends.
+//! Raises an alert once when a problem begins, and once when it ends.
 //!
-//! What was mailed is recorded where the next sender finds it: a node's own problems on its system
-//! disk, and the site's on `/etc/pve`. The mail comes before the record, so a power cut between the
-//! two repeats a mail instead of losing it.
+//! An alert is recorded only when it has left the site, so a power cut repeats it instead of losing
+//! it. A node's own problems are recorded on its system disk, and the site's on `/etc/pve`, where
+//! the next Master finds them.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::Result;
-use cias_host::files;
 use cias_host::system::{Sysroot, System};
+use cias_host::{clock, files};
 use cias_platform::cluster::liveness;
 use cias_platform::pmxcfs::{self, cias::MAILED_SITE_PROBLEMS};
 use cias_site::Site;
 use cias_status_page::promises::{ProbeResult, Problem, PromiseState};
 use serde::{Deserialize, Serialize};
 
+use super::alerts::{self, Alert, Outbox};
 use super::probes::Scope;
-use crate::notify::{self, Event, event::EventKind};
+use crate::notify;
 
 const MAILED_NODE_PROBLEMS: &str = "/var/lib/cias/mailed-problems.json";
 
@@ -40,10 +41,30 @@ struct MailedProblem {
 /// By the problem's id.
 type MailedProblems = BTreeMap<String, MailedProblem>;
 
+/// A change of the record that waits for its alert to leave.
+struct UnsentChange {
+    alert_key: String,
+    /// `None` if the problem has ended.
+    entry: Option<MailedProblem>,
+}
+
+impl UnsentChange {
+    fn apply(&self, id: &str, mailed: &mut MailedProblems) {
+        match &self.entry {
+            Some(entry) => mailed.insert(id.to_owned(), entry.clone()),
+            None => mailed.remove(id),
+        };
+    }
+}
+
 pub(super) struct HealthMailer {
     pub(super) scope: Scope,
-    /// The record while it cannot be written, as on a full disk or without quorum.
-    unsaved: Option<MailedProblems>,
+    record: MailedProblems,
+    /// The record could not be written, as on a full disk or without quorum.
+    is_unsaved: bool,
+    /// The last change of each problem, by its id.
+    unsent: BTreeMap<String, UnsentChange>,
+    outbox: Outbox,
     /// Monotonic times, by the problem's id.
     unknown_since: BTreeMap<String, Duration>,
     gone_since: BTreeMap<String, Duration>,
@@ -54,7 +75,10 @@ impl HealthMailer {
     pub(super) fn new(scope: Scope) -> Self {
         Self {
             scope,
-            unsaved: None,
+            record: MailedProblems::new(),
+            is_unsaved: false,
+            unsent: BTreeMap::new(),
+            outbox: Outbox::default(),
             unknown_since: BTreeMap::new(),
             gone_since: BTreeMap::new(),
             ended_at: BTreeMap::new(),
@@ -68,21 +92,58 @@ impl HealthMailer {
         results: &[ProbeResult],
         now: Duration,
     ) -> Result<()> {
-        let mut mailed = match &self.unsaved {
-            Some(unsaved) => unsaved.clone(),
-            None => self.read_record(&system.root)?,
-        };
-        let begun = self.record_begun(&mut mailed, results, now);
-        let ended = self.remove_ended(&mut mailed, results, now);
-        if begun.is_empty() && ended.is_empty() && self.unsaved.is_none() {
-            return Ok(());
+        let root = &system.root;
+        // While the record is unreadable, its last copy serves: such a fault needs alerts most.
+        if !self.is_unsaved
+            && let Ok(record) = self.read_record(root)
+        {
+            self.record = record;
         }
 
-        send(system, site, EventKind::Findings, &begun);
-        send(system, site, EventKind::Resolved, &ended);
-        let saved = self.write_record(&system.root, &mailed);
-        self.unsaved = saved.is_err().then_some(mailed);
-        saved
+        let mut raised = self.record.clone();
+        for (id, change) in &self.unsent {
+            change.apply(id, &mut raised);
+        }
+        let begun = self.record_begun(&mut raised, results, now);
+        let ended = self.remove_ended(&mut raised, results, now);
+        for problem in begun.into_iter().chain(ended) {
+            let entry = raised.get(&problem.id).cloned();
+            self.raise_alert(root, problem, entry);
+        }
+
+        let left = alerts::deliver(system, site, &mut self.outbox);
+        for (id, change) in std::mem::take(&mut self.unsent) {
+            if left.contains(&change.alert_key) {
+                change.apply(&id, &mut self.record);
+                self.is_unsaved = true;
+            } else {
+                self.unsent.insert(id, change);
+            }
+        }
+
+        if self.is_unsaved {
+            self.write_record(root, &self.record)?;
+            self.is_unsaved = false;
+        }
+        Ok(())
+    }
+
+    /// `entry` is what the record is to say of the problem.
+    fn raise_alert(&mut self, root: &Sysroot, problem: Problem, entry: Option<MailedProblem>) {
+        let alert_key = format!("{} {}", problem.id, clock::monotonic().as_nanos());
+        self.outbox.push(Alert {
+            key: alert_key.clone(),
+            origin: notify::local_node(root),
+            problem_id: problem.id.clone(),
+            state: entry
+                .as_ref()
+                .map_or(PromiseState::Ok, |it| it.problem.state),
+            message: problem.message,
+            command: problem.command,
+            node: problem.node,
+        });
+        self.unsent
+            .insert(problem.id, UnsentChange { alert_key, entry });
     }
 
     /// Returns the problems that are new, or worse than when they were mailed.
@@ -185,56 +246,6 @@ fn is_gone(mailed: &MailedProblem, results: &[ProbeResult]) -> bool {
     !problems.any(|problem| {
         problem.id == mailed.problem.id || problem.id.split('@').next() == Some(&mailed.probe)
     })
-}
-
-/// Sends one mail about all `problems`, if there are any.
-fn send(system: &System, site: &Site, kind: EventKind, problems: &[Problem]) {
-    let has_ended = kind == EventKind::Resolved;
-    let headline = |problem: &Problem| {
-        let word = if has_ended {
-            "resolved"
-        } else {
-            problem.state.as_str()
-        };
-        let summary = problem.message.split(": ").next().unwrap_or_default();
-        format!("{word}: {summary}")
-    };
-    let subject = match problems {
-        [] => return,
-        [only] => headline(only),
-        [first, others @ ..] => format!("{}, and {} more", headline(first), others.len()),
-    };
-
-    let mut lines = Vec::new();
-    for problem in problems {
-        if has_ended {
-            lines.push(format!("[{}] {}", problem.id, headline(problem)));
-        } else {
-            lines.push(format!(
-                "[{}] {}: {}",
-                problem.id,
-                problem.state.as_str(),
-                problem.message
-            ));
-            lines.extend(
-                problem
-                    .command
-                    .iter()
-                    .map(|it| format!("    run there: {it}")),
-            );
-        }
-    }
-    let remedy = if has_ended {
-        "nothing is to be done"
-    } else {
-        "`cias doctor` shows all findings as they are now, and how to accept a warning"
-    };
-    let here = notify::local_node(&system.root);
-    notify::send_event(
-        system,
-        site,
-        Event::report(kind, site, &here, &subject, remedy, &lines),
-    );
 }
 
 #[cfg(test)]

@@ -34,6 +34,9 @@ install /run/dmsetup /usr/sbin && mkdir -p /dev/mapper && : >/dev/mapper/pve-dat
 const FAIL_SMART: &str = r"printf '%s\n' '#!/bin/sh' '# A stand-in for smartctl.' \
     '[ $4 != /dev/xvdb ] || exit 8' >/run/smartctl && install /run/smartctl /usr/sbin";
 
+/// For the Master, which then queues the alerts about [`FIRST`].
+pub(super) const BLOCK_WEBHOOK: &str = "iptables -w -I OUTPUT -p tcp --dport 8008 -j REJECT";
+
 pub(super) const FIRST: &[Fault] = &[
     Fault {
         id: "write@pve-rack-a-1-2",
@@ -60,7 +63,7 @@ pub(super) const FIRST: &[Fault] = &[
         id: "mail@pve-rack-a-1-1",
         text: "alarms by mail are stuck",
         server: 1,
-        cause: "iptables -w -I OUTPUT -p tcp --dport 25 -j REJECT && iptables -w -I OUTPUT -p tcp --dport 8008 -j REJECT && ! cias notify test",
+        cause: "iptables -w -I OUTPUT -p tcp --dport 25 -j REJECT && cias notify test",
         repair: "iptables -w -D OUTPUT -p tcp --dport 25 -j REJECT",
     },
     Fault {
@@ -96,9 +99,9 @@ pub(super) const FIRST: &[Fault] = &[
 /// What follows from the faults of [`FIRST`], or makes them worse.
 pub(super) const AFTERMATH: &[Fault] = &[
     Fault {
-        id: "webhook@pve-rack-a-1-1",
+        id: "webhook@pve-rack-a-0-1",
         text: "alarms by webhook are stuck",
-        server: 1,
+        server: 0,
         cause: "",
         repair: "iptables -w -D OUTPUT -p tcp --dport 8008 -j REJECT",
     },

@@ -75,6 +75,7 @@ fn run(lab: &Lab) -> Result<()> {
     acknowledge_gateway_login(rack)?;
 
     rack.wait_on(1, "[ $(date +%s) -ge $(cat /run/backup-due) ]")?;
+    rack.servers[0].run(faults::BLOCK_WEBHOOK)?;
     cause(rack, faults::FIRST.iter().chain(faults::LASTING))?;
     check_other_views(rack)?;
 
@@ -232,7 +233,7 @@ fn cause<'f>(rack: &Rack, faults: impl IntoIterator<Item = &'f Fault>) -> Result
     })?
     .with_context(|| format!("found no {:?} in {findings}", unseen[0].0.text))?;
 
-    // The mail itself may be stuck.
+    // A problem is recorded once its alert has left, even on a node that cannot send.
     for Fault { server, id, .. } in faults {
         rack.wait_on(*server, &format!("grep -qsF '\"{id}\"' {MAIL_RECORDS}"))?;
     }

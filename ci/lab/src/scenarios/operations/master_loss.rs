@@ -101,7 +101,7 @@ fn wait_for_takeover(rack: &Rack) -> Result<()> {
         master,
         "grep '\"phase\": \"serving\"' /run/cias/agent.json && [ -e /run/cias/enrol-sshd.pid ]",
     )?;
-    rack.wait_for_mail(&["is the Master"])?;
+    rack.wait_for_mail(&["pve-rack-a-0-1 is unreachable: ", "is the Master"])?;
     // Without snapshots the takeover works too, but guests wait for seconds more.
     rack.servers[master].run(
         "cd /var/log/cias && grep mfsmakesnapshot master.log && ! grep 'one by one' master.log",

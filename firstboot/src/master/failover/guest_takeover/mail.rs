@@ -201,5 +201,5 @@ fn send_mail(manager: &Arc<FailoverManager>, lines: &[String]) {
         ),
         None => Event::guests_moved(site, &here, lines),
     };
-    manager.notify(notify::send_event, event);
+    manager.notify_of_failover(event);
 }

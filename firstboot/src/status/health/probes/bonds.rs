@@ -7,6 +7,7 @@ use cias_host::files;
 use cias_host::system::System;
 
 use super::{Outcome, ProbedNode, warning};
+use crate::cluster::bond;
 
 /// The NICs in a bond that have ever had a link. The LAN's bond also has those without a cable.
 const CABLED_NICS_FILE: &str = "/var/lib/cias/bond-links.json";
@@ -22,10 +23,7 @@ pub(super) fn check(system: &System, _: &ProbedNode) -> Result<Outcome> {
     for bond in bonds.unwrap_or_default().split_whitespace() {
         let nics = root.read_text(&format!("/sys/class/net/{bond}/bonding/slaves"))?;
         for nic in nics.split_whitespace() {
-            if root
-                .read_trimmed(&format!("/sys/class/net/{nic}/carrier"))
-                .is_some_and(|it| it == "1")
-            {
+            if bond::has_link(root, nic) {
                 cabled.insert(nic.to_owned());
             } else if cabled.contains(nic) {
                 let message = format!(
