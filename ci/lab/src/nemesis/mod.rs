@@ -1,11 +1,12 @@
 //! `ci/soak --nemesis`: whole nodes in containers under a seeded random mix of faults and operator
 //! commands (docs/dev/testing-failover.md). The guests are checked all the time, and the site's
-//! recovery and the administrator's changes after each round.
+//! recovery, its alerts and the administrator's changes after each round.
 
 mod administrator;
 mod observer;
 mod pages;
 mod recovery;
+mod reports;
 mod rules;
 mod schedule;
 mod steps;
@@ -20,8 +21,10 @@ use storage_lab::Pace;
 
 use self::administrator::Administrator;
 use self::observer::Observer;
+use self::reports::DueReports;
 use self::rules::Fencing;
 use self::schedule::{Round, Selection};
+pub(crate) use self::steps::FILL_DISK;
 use crate::context::Lab;
 use crate::in_use::{self, BusyGuests, Fixture, InUseOption};
 use crate::net::LabNetwork;
@@ -377,6 +380,7 @@ fn run_steps(
         .map(|fixture| BusyGuests::start(rack, fixture, &hosts, round.number.into()))
         .transpose()?;
 
+    let reports = DueReports::of(observer, round, master);
     let may_unlock = steps::run(observer, round, master)?;
     let master = recovery::wait_for_recovery(observer, may_unlock)?;
 
@@ -389,6 +393,7 @@ fn run_steps(
     observer.log(&format!(
         "QEMU's images have the blocks of {flushes} flushes"
     ));
+    reports.check(observer)?;
     Ok(master)
 }
 

@@ -424,7 +424,7 @@ impl Action {
         )
     }
 
-    fn powers_off(self) -> Option<usize> {
+    pub(super) fn powers_off(self) -> Option<usize> {
         match self {
             Self::PowerCut(node)
             | Self::DeclareDead(node)

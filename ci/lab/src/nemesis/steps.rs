@@ -16,7 +16,7 @@ const COMMAND_TIMEOUT: Duration = Duration::from_mins(6);
 pub(super) const RETRY_PAUSE: Duration = Duration::from_secs(5);
 
 /// Fills a node's system disk. `fallocate` uses no space on the host, and `dd` fills the rest.
-const FILL_DISK: &str = "fallocate -l $(($(stat -f -c '%f * %S' /) - 20000000)) /filler; \
+pub(crate) const FILL_DISK: &str = "fallocate -l $(($(stat -f -c '%f * %S' /) - 20000000)) /filler; \
     for size in 1M 4K; do dd if=/dev/zero bs=$size status=none >>/filler; done; df /";
 
 /// Prints the number of a guest of this node that has no local disk.

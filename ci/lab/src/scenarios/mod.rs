@@ -96,6 +96,7 @@ const ON_BOTH_PLATFORMS: &[&str] = &[
     "gateway-moves",
     "status-page",
     "health",
+    "alerts",
     "whole-site-power-loss",
     "site-power-cut",
     "database-guest",

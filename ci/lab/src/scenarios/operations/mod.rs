@@ -1,6 +1,7 @@
 //! Operations on a running cluster, on servers in containers (docs/dev/operations.md).
 
 mod address_range;
+mod alerts;
 mod broken_cluster;
 mod closed_storage;
 mod database_guest;
@@ -199,6 +200,12 @@ pub(crate) const ALL: &[Scenario] = &[
         2,
         disk_removal::run,
         "a data disk with the only copy of a chunk is drained, removed and taken back"
+    ),
+    scenario!(
+        "alerts",
+        3,
+        alerts::run,
+        "alerts arrive although a node or the Master cannot send, or has a full disk; a dead node is one alert"
     ),
     scenario!(
         "failing-disk",
