@@ -196,6 +196,25 @@ fn a_damaged_record_of_former_storages_spares_idle_disks_and_stops_nothing_else(
 }
 
 #[test]
+fn the_first_setup_formats_exactly_the_disks_of_the_plan_even_with_a_damaged_record() {
+    needs_root!();
+    for carried_over in [r#"{"files": {}, "keys": ""}"#, "torn"] {
+        let mut machine = node_with_guest();
+        machine.add("eda", GIB, |_| ());
+        let formats = disks(&machine).planned_formats(&machine.system()).unwrap();
+        DataDisks::confirm_formats(&machine.system().root, formats).unwrap();
+        put(&machine.root().join("var/lib/cias/kept.json"), carried_over);
+        machine.add("edb", GIB, |_| ());
+        let blank = machine.fingerprint("edb");
+
+        boot(&machine, &site(true));
+
+        assert_eq!(disk(&machine, "eda").mounts, ["/data/disk1"]);
+        assert_eq!(machine.fingerprint("edb"), blank);
+    }
+}
+
+#[test]
 fn a_removed_disk_keeps_its_files_and_stays_out_until_it_is_added() {
     needs_root!();
     let machine = running_node();

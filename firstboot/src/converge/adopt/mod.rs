@@ -18,6 +18,7 @@ use cias_host::outcome::ErrorClass;
 use cias_host::runner::Command;
 use cias_host::system::{Sysroot, System};
 use cias_host::{files, interfaces};
+use cias_machine::data_disks::FormatRecord;
 use cias_machine::facts::ServerFacts;
 use cias_machine::install::site_check;
 use cias_platform::Platform;
@@ -33,6 +34,7 @@ use crate::cluster::enrol::site_copy::GivenSiteFiles;
 use crate::cluster::networks;
 use crate::master::action_outcome::ActionOutcome;
 use crate::master::bring_up;
+use crate::services::disks::DataDisks;
 use crate::state::engine;
 use crate::state::journal::{self, Journal, JournalState, WorkProgress};
 
@@ -96,6 +98,11 @@ fn confirm_and_begin(
     check_preconditions(system, &loaded.site, request.priority)?;
 
     let given = GivenSiteFiles::find(root, &path);
+    // Before the plan is made, so that a disk which appears in between is not formatted unseen.
+    let formats = {
+        let _muted = cias_host::logging::mute();
+        DataDisks::new(&loaded.site).planned_formats(system)?
+    };
     let mut plan = plan::format_plan(&plan::plan_with_setup(root, &loaded.site)?);
     plan.extend(request.priority.map(priority::describe_plan));
     plan.push_str(&secrets::describe_plan(&given, request.keep_file));
@@ -116,7 +123,7 @@ fn confirm_and_begin(
     } else {
         given.clone()
     };
-    record_setup(root, &loaded, &files_to_redact, request.priority)?;
+    record_setup(root, &loaded, &files_to_redact, request.priority, formats)?;
     Ok(given)
 }
 
@@ -239,8 +246,10 @@ fn record_setup(
     loaded: &LoadedSite,
     given: &GivenSiteFiles,
     priority: Option<u8>,
+    formats: Vec<FormatRecord>,
 ) -> Result<()> {
     let mut journal = Journal::open(root)?;
+    DataDisks::confirm_formats(root, formats)?;
     given.record(root)?;
     files::create_dir(&root.path("/etc/cias"), 0o700)?;
     if let Some(priority) = priority {

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Result;
 use cias_host::system::Sysroot;
+use cias_machine::data_disks::FormatRecord;
 use cias_machine::facts::disks::Disk;
 use cias_machine::facts::signatures::Signature;
 use cias_platform::disk_claims::{self, DeviceName, DiskClaim};
@@ -19,8 +20,13 @@ pub(super) fn claimed_disks(root: &Sysroot, disks: &[Disk]) -> Result<BTreeMap<P
 }
 
 /// The same for the storages that this server had before `cias setup`. A join replaces those by the
-/// cluster's, although their data are still there.
-pub(super) fn claimed_before_adoption(root: &Sysroot, disks: &[Disk]) -> BTreeMap<PathBuf, String> {
+/// cluster's, although their data are still there. The plan of that command has checked the
+/// `confirmed` disks against those storages, so they do not depend on the record.
+pub(super) fn claimed_before_adoption(
+    root: &Sysroot,
+    disks: &[Disk],
+    confirmed: &[FormatRecord],
+) -> BTreeMap<PathBuf, String> {
     let error = match read_former_claims(root) {
         Ok(claims) => return match_claims(root, &claims, disks),
         Err(error) => error,
@@ -34,7 +40,8 @@ pub(super) fn claimed_before_adoption(root: &Sysroot, disks: &[Disk]) -> BTreeMa
         );
         (disk.path.clone(), reason)
     };
-    disks.iter().map(refuse).collect()
+    let is_in_doubt = |disk: &&Disk| !confirmed.iter().any(|record| record.matches(disk));
+    disks.iter().filter(is_in_doubt).map(refuse).collect()
 }
 
 fn read_former_claims(root: &Sysroot) -> Result<Vec<DiskClaim>> {

@@ -90,6 +90,18 @@ impl DataDisks {
         }
     }
 
+    /// The disks that this step would format now.
+    pub fn planned_formats(&self, system: &System) -> Result<Vec<FormatRecord>> {
+        let mut plan = self.inspect(system, &Self::lock_disks(system)?)?;
+        plan.retain(|planned| planned.verdict == DiskVerdict::Format);
+        Ok(plan.iter().map(|it| FormatRecord::of(&it.disk)).collect())
+    }
+
+    /// Limits the first setup to the `formats` that the administrator has confirmed.
+    pub fn confirm_formats(root: &Sysroot, formats: Vec<FormatRecord>) -> Result<()> {
+        DiskRecord::update(root, |record| record.confirmed_formats = Some(formats))
+    }
+
     fn lock_disks(system: &System) -> Result<DiskLock> {
         DiskLock::acquire(
             &system.root.path(DISK_LOCK_PATH),
@@ -125,6 +137,18 @@ impl DataDisks {
             && site_file::may_be_behind(system, &identity.name)?
         {
             plan = self.plan(system, Some(WipePolicy::OnRequest), lock)?;
+        }
+
+        if let Some(confirmed) = confirmed_formats(root)? {
+            for planned in &mut plan {
+                let is_confirmed = confirmed.iter().any(|it| it.matches(&planned.disk));
+                if planned.verdict == DiskVerdict::Format && !is_confirmed {
+                    let path = planned.disk.path.display();
+                    planned.refuse(format!(
+                        "the plan of `cias setup` did not name it; `cias disk add {path}` formats it"
+                    ));
+                }
+            }
         }
 
         let removed = DiskRecord::read(&system.root)?.removed_uuids;
@@ -176,7 +200,8 @@ impl DataDisks {
             disks.iter().any(Disk::is_blank_or_wiped) && is_first_setup(&system.root)?;
         // The administrator cannot delete a former storage, so that must not stop `cias disk add`.
         if wipe.is_none() {
-            policy.claimed = claims::claimed_before_adoption(&system.root, &disks);
+            let confirmed = confirmed_formats(&system.root)?.unwrap_or_default();
+            policy.claimed = claims::claimed_before_adoption(&system.root, &disks, &confirmed);
         }
         policy.claimed.extend(read_claims(&system.root, &disks)?);
 
@@ -288,6 +313,14 @@ fn is_first_setup(root: &Sysroot) -> Result<bool> {
     // This step's own entry is not done while it works on a later disk.
     let mut from_here = steps.skip_while(|step| step.name != STEP_NAME);
     Ok(!from_here.any(|step| step.progress.is_done()))
+}
+
+/// The only disks that may be formatted, while the first setup after `cias setup` lasts.
+fn confirmed_formats(root: &Sysroot) -> Result<Option<Vec<FormatRecord>>> {
+    match DiskRecord::read(root)?.confirmed_formats {
+        Some(formats) if is_first_setup(root)? => Ok(Some(formats)),
+        _ => Ok(None),
+    }
 }
 
 /// The disks that guests and storages name. If that is unknown, it may be any of them.

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::Result;
 use cias_host::files;
 use cias_host::system::Sysroot;
+use cias_machine::data_disks::FormatRecord;
 use serde::{Deserialize, Serialize};
 
 use crate::state::runtime::RUN_DIR;
@@ -33,6 +34,9 @@ pub(crate) struct DiskRecord {
     /// The mount points that have had the type ext4 in fstab. Another type is the administrator's.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) given_to_ext4_driver: BTreeSet<String>,
+    /// The disks that the plan of `cias setup` was to format. The first setup formats no others.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) confirmed_formats: Option<Vec<FormatRecord>>,
 }
 
 impl DiskRecord {

@@ -76,7 +76,7 @@ fn a_storage_from_before_the_adoption_still_names_its_disk() {
         ..disk("sdc", 8)
     };
     let disks = [disk("sdb", 8), in_group];
-    let claimed = || claims::claimed_before_adoption(&root, &disks);
+    let claimed = || claims::claimed_before_adoption(&root, &disks, &[]);
     assert!(claimed().is_empty());
 
     let file = root.path("/var/lib/cias/kept.json");
