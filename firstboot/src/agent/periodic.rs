@@ -31,6 +31,7 @@ use crate::converge::site_file::TakeSiteFile;
 use crate::master::elector::view::ElectorView;
 use crate::master::firewall_rules;
 use crate::master::guests::{dead_mount, ha_resources};
+use crate::operations::stopped_guests;
 use crate::operations::watch::Watcher;
 use crate::services::backup;
 use crate::services::gateway::{duties, expiry, monitor};
@@ -73,6 +74,9 @@ const PMXCFS_SYNC_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How often a node checks whether its own `cias update` has rebooted it.
 const UPDATE_CHECK_INTERVAL: Duration = Duration::from_secs(15);
+
+/// How often a node looks for guests that are still off after its maintenance.
+const STOPPED_GUESTS_CHECK_INTERVAL: Duration = Duration::from_secs(15);
 
 /// How often the node checks whether a hook is due.
 const HOOK_CHECK_INTERVAL: Duration = Duration::from_secs(10);
@@ -122,6 +126,11 @@ pub(crate) fn start(root: &Sysroot) {
         let system = System::new(root.clone(), &runner);
         corosync_restart::regain_quorum(&system, &site, &mut backoff.borrow_mut())
     });
+    spawn_periodic(
+        root,
+        STOPPED_GUESTS_CHECK_INTERVAL,
+        stopped_guests::start_overdue,
+    );
     spawn_periodic(root, CATCH_UP_INTERVAL, catch_up_with_cluster);
     spawn_periodic(root, network::CHECK_INTERVAL, network::apply_due_settings);
     spawn_periodic(root, RESERVE_CHECK_INTERVAL, keep_reserve_free);

@@ -7,7 +7,7 @@ use clap::Subcommand;
 use super::OutputArgs;
 use super::operations::{ConfirmArgs, after_help, print_report};
 use super::print::print;
-use crate::operations::{disk, run_operation};
+use crate::operations::{disk, run_cluster_operation, run_operation};
 use crate::services::disks::DataDisks;
 
 #[derive(Debug, Subcommand)]
@@ -71,13 +71,18 @@ pub(super) fn dispatch(root: &Sysroot, command: DiskCommand) -> Result<()> {
             print_report(confirm.output, &report)
         }
         DiskCommand::Remove { disk, confirm } => {
-            let report = run_operation(root, "cias disk remove", |local_node| {
-                disk::remove(
-                    local_node,
-                    disk.trim_end_matches('/'),
-                    confirm.confirmation(),
-                )
-            })?;
+            let report = run_cluster_operation(
+                root,
+                "cias disk remove",
+                confirm.confirmation(),
+                |local_node| {
+                    disk::remove(
+                        local_node,
+                        disk.trim_end_matches('/'),
+                        confirm.confirmation(),
+                    )
+                },
+            )?;
             print_report(confirm.output, &report)
         }
     }

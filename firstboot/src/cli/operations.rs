@@ -18,7 +18,8 @@ use crate::diagnostics::doctor;
 use crate::operations::watch::{self, Watcher};
 use crate::operations::{
     Confirmation, LocalNode, OperationReport, apply, chunkserver_auth, leave, maintenance, rebuild,
-    remove, repair, revert, rotate, run_operation, serve_request, site_maintenance, upgrade,
+    remove, repair, revert, rotate, run_cluster_operation, run_operation, serve_request,
+    site_maintenance, upgrade,
 };
 use crate::services::moosefs::write_probe;
 use crate::status::health::alerts;
@@ -200,8 +201,8 @@ Examples:
     ///
     /// Each node goes into maintenance, runs `apt-get full-upgrade`, reboots if that is needed, and
     /// gets its guests back. The next follows once the cluster is healthy. The first failure stops
-    /// the update. This node comes last: its reboot ends the command, and it finishes by itself.
-    /// Even a dry run fetches the package lists. Needs root.
+    /// the update. The most outdated node goes first. This node's reboot ends the command, and the
+    /// update then goes on by itself. Even a dry run fetches the package lists. Needs root.
     #[command(after_long_help = after_help(&["cias update --dry-run", "cias update"]))]
     Update(UpdateArgs),
     /// Install another version of this program or of the storage on all nodes
@@ -282,6 +283,7 @@ pub struct ConfirmArgs {
 }
 
 #[derive(Debug, Args)]
+#[expect(clippy::struct_excessive_bools, reason = "independent options")]
 pub struct MaintenanceArgs {
     /// Whether it begins or ends
     state: OnOff,
@@ -294,6 +296,9 @@ pub struct MaintenanceArgs {
     /// Begin although this node has the only copy of a chunk, or Ceph cannot spare it
     #[arg(long)]
     force: bool,
+    /// Shut the guests that cannot move down; `off` starts them again
+    #[arg(long, conflicts_with_all = ["node", "site"])]
+    stop_guests: bool,
     /// Only print where the guests would go
     #[arg(long, conflicts_with = "site")]
     dry_run: bool,
@@ -326,6 +331,18 @@ pub struct RepairArgs {
 }
 
 impl ConfirmArgs {
+    /// Runs the cluster-wide operation `name`, and prints its report.
+    fn run(
+        self,
+        root: &Sysroot,
+        name: &str,
+        operation: impl FnOnce(&LocalNode) -> Result<OperationReport>,
+    ) -> Result<()> {
+        let command_line = format!("cias {name}");
+        let report = run_cluster_operation(root, &command_line, self.confirmation(), operation)?;
+        print_report(self.output, &report)
+    }
+
     pub(super) fn confirmation(self) -> Confirmation {
         match (self.dry_run, self.yes) {
             (true, _) => Confirmation::DryRun,
@@ -344,21 +361,17 @@ pub(super) fn dispatch(root: &Sysroot, operation: OperationCommand) -> Result<()
     };
     match operation {
         OperationCommand::Doctor(args) => run_doctor(root, &args),
-        OperationCommand::Maintenance(args) => run("maintenance", args.output, &|local_node| {
-            run_maintenance(local_node, &args)
-        }),
+        OperationCommand::Maintenance(args) => run_maintenance(root, &args),
         OperationCommand::Leave {
             mail,
             stay,
             confirm,
-        } => run("leave", confirm.output, &|local_node| {
+        } => confirm.run(root, "leave", |local_node| {
             leave::run(local_node, mail.clone(), stay, confirm.confirmation(), None)
         }),
-        OperationCommand::Remove { node, confirm } => {
-            run("remove", confirm.output, &|local_node| {
-                remove::run(local_node, &node, confirm.confirmation())
-            })
-        }
+        OperationCommand::Remove { node, confirm } => confirm.run(root, "remove", |local_node| {
+            remove::run(local_node, &node, confirm.confirmation())
+        }),
         OperationCommand::Revert {
             copy: None,
             confirm,
@@ -366,11 +379,11 @@ pub(super) fn dispatch(root: &Sysroot, operation: OperationCommand) -> Result<()
         OperationCommand::Revert {
             copy: Some(copy),
             confirm,
-        } => run("revert", confirm.output, &|local_node| {
+        } => confirm.run(root, "revert", |local_node| {
             revert::run(local_node, &copy, confirm.confirmation())
         }),
         OperationCommand::Rebuild { without, confirm } => {
-            run("rebuild", confirm.output, &|local_node| {
+            confirm.run(root, "rebuild", |local_node| {
                 rebuild::run(local_node, &without, confirm.confirmation())
             })
         }
@@ -384,16 +397,16 @@ pub(super) fn dispatch(root: &Sysroot, operation: OperationCommand) -> Result<()
             watch::run(local_node, watcher, later, dry_run)
         }),
         OperationCommand::Site(SiteCommand::Apply { file, confirm }) => {
-            run("site apply", confirm.output, &|local_node| {
+            confirm.run(root, "site apply", |local_node| {
                 apply::run(local_node, &file, confirm.confirmation())
             })
         }
-        OperationCommand::Rotate { out, confirm } => run("rotate", confirm.output, &|local_node| {
+        OperationCommand::Rotate { out, confirm } => confirm.run(root, "rotate", |local_node| {
             let out = std::path::absolute(&out)?;
             rotate::run(local_node, &out, confirm.confirmation())
         }),
         OperationCommand::ChunkserverAuth { state, confirm } => {
-            run("chunkserver-auth", confirm.output, &|local_node| {
+            confirm.run(root, "chunkserver-auth", |local_node| {
                 chunkserver_auth::run(
                     local_node,
                     matches!(state, OnOff::On),
@@ -406,7 +419,7 @@ pub(super) fn dispatch(root: &Sysroot, operation: OperationCommand) -> Result<()
             force,
             confirm,
             ..
-        } => run("upgrade", confirm.output, &|local_node| {
+        } => confirm.run(root, "upgrade", |local_node| {
             upgrade::run(
                 local_node,
                 package.as_deref(),
@@ -427,19 +440,29 @@ pub(super) fn dispatch(root: &Sysroot, operation: OperationCommand) -> Result<()
     }
 }
 
-fn run_maintenance(local_node: &LocalNode, args: &MaintenanceArgs) -> Result<OperationReport> {
+fn run_maintenance(root: &Sysroot, args: &MaintenanceArgs) -> Result<()> {
     let node = args.node.as_deref();
     let confirmation = if args.dry_run {
         Confirmation::DryRun
     } else {
         Confirmation::AssumeYes
     };
-    match (args.state, args.site) {
-        (OnOff::On, false) => maintenance::begin(local_node, node, args.force, confirmation),
+    let operation = |local_node: &LocalNode| match (args.state, args.site) {
+        (OnOff::On, false) => {
+            maintenance::begin(local_node, node, args.force, args.stop_guests, confirmation)
+        }
         (OnOff::Off, false) => maintenance::end(local_node, node, confirmation),
         (OnOff::On, true) => site_maintenance::begin(local_node),
         (OnOff::Off, true) => site_maintenance::end(local_node),
-    }
+    };
+
+    // Nothing may keep the administrator from turning failover on again.
+    let report = if matches!((args.state, args.site), (OnOff::Off, true)) {
+        run_operation(root, "cias maintenance", operation)?
+    } else {
+        run_cluster_operation(root, "cias maintenance", confirmation, operation)?
+    };
+    print_report(args.output, &report)
 }
 
 fn run_doctor(root: &Sysroot, args: &DoctorArgs) -> Result<()> {
@@ -458,7 +481,14 @@ fn run_doctor(root: &Sysroot, args: &DoctorArgs) -> Result<()> {
 
 fn run_repair(root: &Sysroot, args: &RepairArgs) -> Result<()> {
     let confirmation = args.confirm.confirmation();
-    let report = run_operation(root, "cias repair", |local_node| {
+    // A mere comparison changes nothing, and may take hours.
+    let is_read_only = args.compare && args.distrust.is_none();
+    let counts_as = if is_read_only {
+        Confirmation::DryRun
+    } else {
+        confirmation
+    };
+    let report = run_cluster_operation(root, "cias repair", counts_as, |local_node| {
         if args.compare {
             repair::compare_copies(
                 local_node,

@@ -9,7 +9,7 @@ use clap::Args;
 use super::OutputArgs;
 use super::operations::{ConfirmArgs, print_report, print_report_or_json};
 use crate::operations::recover::{self, RecoverOptions, bundles};
-use crate::operations::run_operation;
+use crate::operations::{run_cluster_operation, run_operation};
 
 #[derive(Debug, Args)]
 pub struct BundleArgs {
@@ -44,13 +44,14 @@ impl RecoverArgs {
     pub(super) fn run(&self, root: &Sysroot) -> Result<()> {
         let confirmation = self.confirm.confirmation();
         if self.accept {
-            let report = run_operation(root, "cias recover --accept", |local_node| {
-                recover::accept(local_node, confirmation)
-            })?;
+            let report =
+                run_cluster_operation(root, "cias recover --accept", confirmation, |local_node| {
+                    recover::accept(local_node, confirmation)
+                })?;
             return print_report(self.confirm.output, &report);
         }
 
-        let report = run_operation(root, "cias recover", |local_node| {
+        let report = run_cluster_operation(root, "cias recover", confirmation, |local_node| {
             recover::run(local_node, &self.options, confirmation)
         })?;
         print_report_or_json(self.confirm.output, &report.text, &report)

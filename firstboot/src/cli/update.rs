@@ -9,6 +9,9 @@ use crate::operations::{run_operation, update};
 
 #[derive(Debug, Args)]
 pub struct UpdateArgs {
+    /// Shut each guest that cannot move down for its node's turn, and start it again
+    #[arg(long, conflicts_with_all = ["cancel", "after_reboot"])]
+    stop_guests: bool,
     /// Forget an update that has stopped; packages and maintenance stay as they are
     #[arg(long, conflicts_with_all = ["dry_run", "yes"])]
     cancel: bool,
@@ -27,7 +30,7 @@ impl UpdateArgs {
             } else if self.after_reboot {
                 update::resume_after_reboot(local_node)
             } else {
-                update::run(local_node, self.confirm.confirmation())
+                update::run(local_node, self.stop_guests, self.confirm.confirmation())
             }
         })?;
         print_report(self.confirm.output, &report)

@@ -5,20 +5,22 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::Result;
-use cias_guests::{Guest, GuestMove, GuestState, Intent, Inventory, MoveMethod, Plan};
+use cias_guests::{Guest, GuestMove, GuestState, Intent, Inventory, MoveMethod, Plan, Refusal};
 use cias_host::files;
 use cias_host::outcome::ErrorClass;
+use cias_host::system::Sysroot;
 use cias_machine::facts::disks::format_gigabytes;
 use cias_platform::cluster::ha_fencing;
 use cias_platform::cluster::members::Members;
 use cias_platform::guests::config::GuestConfig;
 use cias_platform::guests::{GuestKind, commands, config, ha, local};
+use serde::{Deserialize, Serialize};
 
 use super::local_node::{LocalNode, refused};
 use super::migration::MigrationCheck;
-use super::moving;
 use super::report::OperationReport;
 use super::request::{self, PlannedMigration};
+use super::{moving, qemu, stopped_guests};
 use crate::cluster::peers;
 use crate::master::elector::view::ElectorView;
 use crate::master::guests::inventory::{self, Targets};
@@ -34,10 +36,19 @@ const EARLIER_MIGRATION: &str = "/var/lib/cias/trip.json";
 
 const GIGABIT_BYTES_PER_SECOND: u64 = 100_000_000;
 
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct EvacuationOptions {
+    /// The administrator has consented that guests which cannot move are shut down.
+    pub(crate) stops_guests: bool,
+    /// The plan is for a later turn of an update, by which no node has an older QEMU than this one.
+    pub(crate) ignores_qemu: bool,
+}
+
 /// The plan for moving everything off this node.
 pub(crate) struct Evacuation {
     /// The next Master, if this node is the present one.
     successor: Option<String>,
+    /// The guests that this plan refuses are shut down.
     pub(crate) guests: Plan,
     /// The plan as it is shown.
     pub(crate) plan: OperationReport,
@@ -74,6 +85,20 @@ impl Evacuation {
         local_node: &LocalNode,
         include_stopped: bool,
         shown: Option<&Plan>,
+    ) -> Result<Self> {
+        Self::plan_with(
+            local_node,
+            include_stopped,
+            shown,
+            EvacuationOptions::default(),
+        )
+    }
+
+    pub(super) fn plan_with(
+        local_node: &LocalNode,
+        include_stopped: bool,
+        shown: Option<&Plan>,
+        options: EvacuationOptions,
     ) -> Result<Self> {
         let root = local_node.root;
         let me = &local_node.identity.name;
@@ -115,8 +140,21 @@ impl Evacuation {
             }
         }
 
-        let guests = plan_migrations(local_node, inventory, &Intent::Evacuate, shown)?;
-        problems.extend(describe_refusals(&guests));
+        let guests = plan_migrations(
+            local_node,
+            inventory.clone(),
+            &Intent::Evacuate,
+            shown,
+            options,
+        )?;
+        if include_stopped {
+            // A node that leaves for good cannot keep a guest.
+            problems.extend(describe_refusals(&guests));
+        } else {
+            problems.extend(problems_of_staying(
+                local_node, &inventory, &guests, shown, options,
+            )?);
+        }
         require_none(&problems)?;
 
         let lines = guests
@@ -127,6 +165,13 @@ impl Evacuation {
         if let Some(successor) = &successor {
             plan.steps.push(format!("{successor} becomes the Master"));
         }
+        for refusal in &guests.refusals {
+            plan.steps.push(format!(
+                "guest {} is SHUT DOWN until the maintenance ends, because {}",
+                refusal.id,
+                refusal.why()
+            ));
+        }
         Ok(Self {
             successor,
             guests,
@@ -134,7 +179,7 @@ impl Evacuation {
         })
     }
 
-    /// Moves the guests one by one, and then the Master's role.
+    /// Moves the guests one by one, and then the Master's role. Those that stay are shut down last.
     pub(crate) fn execute(&self, local_node: &LocalNode) -> Result<OperationReport> {
         let mut done = OperationReport::default();
         for shown in &self.guests.moves {
@@ -146,6 +191,10 @@ impl Evacuation {
             done.steps.push(format!("{successor} is the Master"));
         }
         switch::release(local_node.root)?;
+
+        let staying = self.guests.refusals.iter().map(|it| it.id).collect();
+        let me = &local_node.identity.name;
+        done.append(stopped_guests::stop(local_node.system, me, &staying)?);
         Ok(done)
     }
 
@@ -175,12 +224,82 @@ impl Evacuation {
         let is_running = control::is_running(local_node.system, kind, id)?;
         let (guest, _) = inspect_guest(local_node, kind, id, is_running)?;
         inventory.guests.push(guest);
-        let checked =
-            plan_migrations(local_node, inventory, &Intent::Evacuate, Some(&self.guests))?;
+        let checked = plan_migrations(
+            local_node,
+            inventory,
+            &Intent::Evacuate,
+            Some(&self.guests),
+            EvacuationOptions::default(),
+        )?;
         require_none(&describe_refusals(&checked))?;
 
         moving::report_line(local_node, &moving::execute(local_node, shown)?).map(Some)
     }
+}
+
+/// Why the guests that `plan` refuses prevent a maintenance. Empty if all may be shut down.
+fn problems_of_staying(
+    local_node: &LocalNode,
+    inventory: &Inventory,
+    plan: &Plan,
+    shown: Option<&Plan>,
+    options: EvacuationOptions,
+) -> Result<Vec<String>> {
+    let mut problems = Vec::new();
+    let mut would_consent_help = false;
+    for guest in &inventory.guests {
+        let id = guest.config.id;
+        let Some(refusal) = plan.refusal_of(id) else {
+            continue;
+        };
+        let objection = objection_to_stopping(local_node, inventory, guest, shown)?;
+        match objection {
+            None if options.stops_guests => continue,
+            None => would_consent_help = true,
+            Some(_) => {}
+        }
+
+        problems.extend(describe_refusal(refusal));
+        if let Some(why) = objection.filter(|_| options.stops_guests) {
+            problems.push(format!("guest {id} is not shut down, because {why}"));
+        }
+    }
+    if would_consent_help {
+        problems.push(
+            "--stop-guests shuts such a guest down, and starts it again after the maintenance"
+                .to_owned(),
+        );
+    }
+    Ok(problems)
+}
+
+/// Consent covers only a guest for which waiting would not help.
+fn objection_to_stopping(
+    local_node: &LocalNode,
+    inventory: &Inventory,
+    guest: &Guest,
+    shown: Option<&Plan>,
+) -> Result<Option<String>> {
+    let root = local_node.root;
+    if guest.is_gateway {
+        return Ok(Some("it is the gateway VM".to_owned()));
+    }
+    if shown.is_some_and(|shown| shown.refusal_of(guest.config.id).is_none()) {
+        return Ok(Some("the plan did not say so".to_owned()));
+    }
+    if !obstacles_to_any_action(root, &guest.config)?.is_empty() {
+        return Ok(Some("a task or a manager controls it".to_owned()));
+    }
+    if !guest.obstacles.is_empty() {
+        return Ok(None);
+    }
+
+    let members = Members::read(root)?.unwrap_or_default();
+    let absent = peers::all(root)?.into_iter().find(|peer| {
+        let is_ready = inventory.nodes.contains_key(&peer.name) && members.is_online(&peer.name);
+        peer.name != guest.node && !peer.in_maintenance && !is_ready
+    });
+    Ok(absent.map(|peer| format!("{} may take it once that node is back", peer.name)))
 }
 
 fn other_nodes(local_node: &LocalNode, view: &ElectorView, targets: Targets) -> Result<Inventory> {
@@ -225,6 +344,27 @@ fn inspect_guest(
     let check = MigrationCheck::inspect(local_node.system, me, id, &config, is_running)?;
 
     let mut obstacles = check.obstacles;
+    obstacles.extend(obstacles_to_any_action(root, &config)?);
+
+    let state = if is_running {
+        GuestState::Running
+    } else {
+        GuestState::Stopped
+    };
+    let guest = Guest {
+        is_gateway: local_node.gateway_vm()? == Some(id),
+        storages: check.storages,
+        obstacles,
+        can_migrate_live: check.is_live,
+        ..Guest::new(config, me, state)
+    };
+    Ok((guest, check.bytes))
+}
+
+/// Why a guest can be neither moved nor shut down just now.
+fn obstacles_to_any_action(root: &Sysroot, config: &GuestConfig) -> Result<Vec<String>> {
+    let id = config.id;
+    let mut obstacles = Vec::new();
     if ha::rgmanager_guests(root)?.contains(&id) {
         obstacles.push("rgmanager decides where it runs: move it with `clusvcadm`".to_owned());
     }
@@ -243,20 +383,7 @@ fn inspect_guest(
             config.lock
         ));
     }
-
-    let state = if is_running {
-        GuestState::Running
-    } else {
-        GuestState::Stopped
-    };
-    let guest = Guest {
-        is_gateway: local_node.gateway_vm()? == Some(id),
-        storages: check.storages,
-        obstacles,
-        can_migrate_live: check.is_live,
-        ..Guest::new(config, me, state)
-    };
-    Ok((guest, check.bytes))
+    Ok(obstacles)
 }
 
 /// Plans until no target objects. Asking one takes a login, so only those of a plan are asked.
@@ -265,6 +392,7 @@ fn plan_migrations(
     mut inventory: Inventory,
     intent: &Intent,
     shown: Option<&Plan>,
+    options: EvacuationOptions,
 ) -> Result<Plan> {
     let mut asked = BTreeSet::new();
     loop {
@@ -279,7 +407,7 @@ fn plan_migrations(
                 continue;
             };
             let is_new = asked.insert((planned.id, planned.to.clone()));
-            if is_new && let Some(objection) = objection_of_target(local_node, planned)? {
+            if is_new && let Some(objection) = objection_of_target(local_node, planned, options)? {
                 guest.objections.insert(planned.to.clone(), objection);
                 is_accepted = false;
             }
@@ -290,7 +418,11 @@ fn plan_migrations(
     }
 }
 
-fn objection_of_target(local_node: &LocalNode, planned: &GuestMove) -> Result<Option<String>> {
+fn objection_of_target(
+    local_node: &LocalNode,
+    planned: &GuestMove,
+    options: EvacuationOptions,
+) -> Result<Option<String>> {
     let GuestMove {
         id, kind, from, to, ..
     } = planned;
@@ -302,7 +434,9 @@ fn objection_of_target(local_node: &LocalNode, planned: &GuestMove) -> Result<Op
         Err(error) if ErrorClass::of(&error) == ErrorClass::Refused => {
             Ok(Some(format!("{error:#}")))
         }
-        checked => checked.map(|()| None),
+        Err(error) => Err(error),
+        Ok(()) if options.ignores_qemu => Ok(None),
+        Ok(()) => qemu::objection(local_node, planned, &target),
     }
 }
 
@@ -323,13 +457,12 @@ fn describe(planned: &GuestMove, bytes: u64) -> String {
 }
 
 fn describe_refusals(plan: &Plan) -> Vec<String> {
-    let mut lines = Vec::new();
-    for refusal in &plan.refusals {
-        for why in &refusal.reasons {
-            lines.push(format!("guest {} cannot move: {why}", refusal.id));
-        }
-    }
-    lines
+    plan.refusals.iter().flat_map(describe_refusal).collect()
+}
+
+fn describe_refusal(Refusal { id, reasons }: &Refusal) -> Vec<String> {
+    let line = |why| format!("guest {id} cannot move: {why}");
+    reasons.iter().map(line).collect()
 }
 
 fn require_none(problems: &[String]) -> Result<()> {
@@ -363,7 +496,13 @@ fn plan_migration(local_node: &LocalNode, wanted: &PlannedMigration) -> Result<(
     let (guest, bytes) = inspect_guest(local_node, kind, id, is_running)?;
     let inventory = inventory::for_target(local_node.root, guest, to)?;
 
-    let mut plan = plan_migrations(local_node, inventory, &Intent::MigrateTo(to.clone()), None)?;
+    let mut plan = plan_migrations(
+        local_node,
+        inventory,
+        &Intent::MigrateTo(to.clone()),
+        None,
+        EvacuationOptions::default(),
+    )?;
     let planned = plan
         .moves
         .pop()

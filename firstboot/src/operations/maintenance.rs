@@ -8,11 +8,11 @@ use cias_platform::guests::config::GuestConfig;
 use cias_platform::guests::volume::Volume;
 use cias_platform::pmxcfs;
 
-use super::evacuate::{self, Evacuation};
+use super::evacuate::{self, Evacuation, EvacuationOptions};
 use super::local_node::{Confirmation, LocalNode, confirm};
 use super::report::OperationReport;
 use super::request::{self, PlannedMigration};
-use super::{last_copies, moving, user_storage};
+use super::{last_copies, moving, stopped_guests, user_storage};
 use crate::cluster::peers::{self, ClusterPeer};
 use crate::master::guests::ha_manager;
 use crate::services::moosefs::conf::DRAIN_MARKER;
@@ -63,6 +63,7 @@ pub(crate) fn begin(
     local_node: &LocalNode,
     node: Option<&str>,
     is_forced: bool,
+    stops_guests: bool,
     confirmation: Confirmation,
 ) -> Result<OperationReport> {
     let _lock = local_node.lock_operations()?;
@@ -71,7 +72,11 @@ pub(crate) fn begin(
 
     let mut done = OperationReport::default();
     if name == local_node.identity.name {
-        done = evacuate_this_node(local_node, is_forced, confirmation)?;
+        let options = EvacuationOptions {
+            stops_guests,
+            ignores_qemu: false,
+        };
+        done = evacuate_this_node(local_node, is_forced, options, confirmation)?;
     } else {
         if confirmation != Confirmation::DryRun {
             mark_in_maintenance(local_node, &name, &[])?;
@@ -91,6 +96,7 @@ pub(crate) fn begin(
 pub(super) fn evacuate_this_node(
     local_node: &LocalNode,
     is_forced: bool,
+    options: EvacuationOptions,
     confirmation: Confirmation,
 ) -> Result<OperationReport> {
     let name = &local_node.identity.name;
@@ -101,7 +107,7 @@ pub(super) fn evacuate_this_node(
     if confirmation != Confirmation::DryRun {
         evacuate::finish_earlier_moves(local_node)?;
     }
-    let mut evacuation = Evacuation::plan(local_node, false, None)?;
+    let mut evacuation = Evacuation::plan_with(local_node, false, None, options)?;
     if !confirm(confirmation, &evacuation.plan, name)? {
         return Ok(evacuation.plan);
     }
@@ -113,12 +119,13 @@ pub(super) fn evacuate_this_node(
         if has_copied {
             done.steps.push(copied_line.clone());
             // Copying has taken minutes, so the plan may be stale.
-            evacuation = Evacuation::plan(local_node, false, Some(&evacuation.guests))?;
+            evacuation =
+                Evacuation::plan_with(local_node, false, Some(&evacuation.guests), options)?;
         }
     }
     mark_in_maintenance(local_node, name, &evacuation.guests.moves)?;
 
-    // Another node may have begun its own maintenance meanwhile, and counted on this node's copies.
+    // A node of release 0.3.0 may have begun its own maintenance meanwhile, and counted on this node's copies.
     let is_new = |other: &String| other != name && !marked_before.contains(other);
     if !is_forced && nodes_in_maintenance(local_node)?.iter().any(is_new) {
         let rechecked = user_storage::require_ceph_can_spare_this_node(local_node)
@@ -152,7 +159,7 @@ pub(super) fn evacuate_this_node(
 }
 
 /// Ends maintenance, which also cancels an interrupted `cias leave`. All guests but the gateway VM
-/// come back.
+/// come back, and those that were shut down start again.
 pub(crate) fn end(
     local_node: &LocalNode,
     node: Option<&str>,
@@ -175,6 +182,14 @@ pub(crate) fn end(
             planned.from == name || planned.to == name
         })?;
         ha_manager::end_maintenance(local_node.system, &name, is_reachable)?;
+    }
+
+    let stopped = stopped_guests::of_node(root, &name)?;
+    if is_dry_run || !is_reachable {
+        let line = |id| format!("guest {id} starts again once {name} is back in service");
+        done.steps.extend(stopped.iter().map(line));
+    } else if !stopped.is_empty() {
+        done.append(local_node.request(&peers::find(root, &name)?, request::StartStoppedGuests)?);
     }
 
     let migrations: Vec<PlannedMigration> = root.try_read_json(&file)?.unwrap_or_default();

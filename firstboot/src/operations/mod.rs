@@ -3,6 +3,7 @@
 
 pub mod apply;
 pub(crate) mod chunkserver_auth;
+mod coordinator;
 mod disarm;
 pub(crate) mod disk;
 mod drain;
@@ -16,6 +17,7 @@ mod migration;
 mod moosefs_upgrade;
 mod moving;
 mod older_release;
+mod qemu;
 pub(crate) mod rebuild;
 pub(crate) mod recover;
 pub mod remove;
@@ -26,6 +28,7 @@ pub(crate) mod revert;
 pub(crate) mod rotate;
 mod serve;
 pub mod site_maintenance;
+pub(crate) mod stopped_guests;
 mod stranded;
 mod ticket_key;
 pub(crate) mod update;
@@ -35,7 +38,7 @@ pub mod watch;
 
 pub use local_node::{Confirmation, LocalNode};
 pub use report::OperationReport;
-pub(crate) use serve::{run_operation, serve_request};
+pub(crate) use serve::{run_cluster_operation, run_operation, serve_request};
 
 /// An operation holds the lock on this file on the node where it was started.
 pub(crate) const OPERATION_LOCK_FILE: &str = "/run/cias/operation.lock";

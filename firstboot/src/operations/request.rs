@@ -54,7 +54,12 @@ macro_rules! requests {
 }
 
 requests! {
+    /// The reply is a sentence about the cluster-wide operation that the node is busy with.
+    "running-operation" => GetRunningOperation -> Option<String>;
+
     // Guests
+    /// Start the guests that were shut down for the node's maintenance.
+    "start-stopped-guests" => StartStoppedGuests -> OperationReport;
     /// Do the next step of this guest's move, if the journal has one for the node.
     "advance-move" => AdvanceMove(id: u32) -> ();
     /// The reply is a line for the plan of [`SendGuest`].
@@ -160,6 +165,7 @@ impl AnyRequest {
     /// How long the sender waits for the reply.
     pub(super) fn timeout(&self) -> Duration {
         match self {
+            Self::GetRunningOperation => Duration::from_secs(30),
             Self::GetHoldings
             | Self::CanReadMount(_)
             | Self::IsOnMains
@@ -181,6 +187,25 @@ impl AnyRequest {
             // The rest may copy disks.
             _ => Duration::from_hours(24 * 30),
         }
+    }
+
+    /// Whether this request takes a node out of service or back, which may go on for hours after
+    /// the command that sent it has died.
+    pub(super) fn excludes_operations(&self) -> bool {
+        matches!(
+            self,
+            Self::Leave(LeaveOptions {
+                is_dry_run: false,
+                ..
+            }) | Self::RemoveDeadNode(_)
+                | Self::RemoveAsShown(_)
+                | Self::Update(
+                    UpdateStep::Evacuate
+                        | UpdateStep::EvacuateWith(_)
+                        | UpdateStep::Install
+                        | UpdateStep::EndMaintenance
+                )
+        )
     }
 
     /// Whether this request must wait for an earlier one, which is still running if the command

@@ -16,8 +16,9 @@ use super::request::{self, AnyRequest, Request};
 use super::update::participant as update;
 use super::watch::{mounts, power};
 use super::{
-    apply, chunkserver_auth, disarm, evacuate, forget, leave, moosefs_upgrade, moving,
-    older_release, rebuild, recover, remove, revert, rotate, site_maintenance, ticket_key, upgrade,
+    apply, chunkserver_auth, coordinator, disarm, evacuate, forget, leave, moosefs_upgrade, moving,
+    older_release, rebuild, recover, remove, revert, rotate, site_maintenance, stopped_guests,
+    ticket_key, upgrade,
 };
 use crate::cluster::remote;
 use crate::master::guests;
@@ -43,10 +44,30 @@ pub(crate) fn run_operation<T>(
     })
 }
 
+/// Like [`run_operation`], but fails while a cluster-wide operation runs on any node. A dry run
+/// neither waits for one nor holds one up.
+pub(crate) fn run_cluster_operation<T>(
+    root: &Sysroot,
+    command_line: &str,
+    confirmation: Confirmation,
+    operation: impl FnOnce(&LocalNode) -> Result<T>,
+) -> Result<T> {
+    run_operation(root, command_line, |local_node| {
+        if confirmation == Confirmation::DryRun {
+            return operation(local_node);
+        }
+        let _lock = coordinator::lock(local_node, &format!("`{command_line}`"))?;
+        operation(local_node)
+    })
+}
+
 /// `cias obey`: answers the request on standard input.
 pub(crate) fn serve_request(root: &Sysroot) -> Result<()> {
     remote::serve(|request: AnyRequest| {
         run_operation(root, "cias obey", |local_node| {
+            let _lock = request
+                .excludes_operations()
+                .then(|| coordinator::lock_step(root));
             handle_request(local_node, request)
         })
     })
@@ -75,6 +96,8 @@ fn handle_request(local_node: &LocalNode, request: AnyRequest) -> Result<Value> 
 
     let report_line = |ended| moving::report_line(local_node, &ended);
     replies! { request;
+        GetRunningOperation => coordinator::running_operation(local_node),
+        StartStoppedGuests => stopped_guests::start(local_node.system, &local_node.identity.name),
         AdvanceMove(id) => moving::advance(local_node, id),
         PlanMigration(migration) => evacuate::describe_migration(local_node, &migration),
         ReceiveGuest(arrival) => older_release::receive_guest(local_node, arrival)

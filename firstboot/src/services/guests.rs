@@ -157,7 +157,7 @@ impl GuestStarter {
 }
 
 /// Whether Proxmox VE starts guests on this node, and our steps have not finished since the boot.
-fn is_autostart_pending(root: &Sysroot) -> bool {
+pub(crate) fn is_autostart_pending(root: &Sysroot) -> bool {
     init::is_installed(root, host::of(root).guests_service())
         && !root.exists(autostart_state::GUESTS_STARTED_MARKER)
 }

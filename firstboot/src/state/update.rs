@@ -25,6 +25,9 @@ pub(crate) struct UpdateRecord {
     pub(crate) boot_before: Option<String>,
     /// The nodes that follow, in this order.
     pub(crate) remaining: Vec<String>,
+    /// The administrator has given `--stop-guests`.
+    #[serde(default)]
+    pub(crate) stops_guests: bool,
     pub(crate) failure: Option<String>,
     /// Unix time.
     pub(crate) saved_at: u64,
@@ -69,17 +72,33 @@ impl UpdateRecord {
         if let Some(failure) = &self.failure {
             return Some(format!("the update has stopped{place}: {failure}"));
         }
-        let is_stalled = clock::unix_now().saturating_sub(self.saved_at) > STALL_TIME.as_secs();
-        is_stalled.then(|| format!("the update has made no progress{place} for over an hour"))
+        self.is_stalled()
+            .then(|| format!("the update has made no progress{place} for over an hour"))
+    }
+
+    fn is_stalled(&self) -> bool {
+        clock::unix_now().saturating_sub(self.saved_at) > STALL_TIME.as_secs()
+    }
+
+    /// Whether the coordinator has vanished during the turn of `node`. After a failure, by contrast,
+    /// that node's packages may be broken.
+    pub(crate) fn has_abandoned(&self, node: &str) -> bool {
+        self.current.as_deref() == Some(node) && self.failure.is_none() && self.is_stalled()
+    }
+
+    /// Whether the coordinator was told to reboot, and is still expected to go on afterwards.
+    pub(crate) fn awaits_coordinator(&self) -> bool {
+        self.current.as_ref() == Some(&self.coordinator)
+            && self.boot_before.is_some()
+            && self.problem().is_none()
     }
 
     /// Whether this node is the coordinator, and is back from the reboot that ended its command.
     pub(crate) fn resumes_on(&self, root: &Sysroot, own_name: &str) -> bool {
         let boots = self.boot_before.as_ref().zip(engine::current_boot_id(root));
         self.coordinator == own_name
-            && self.current.as_deref() == Some(own_name)
+            && self.awaits_coordinator()
             && boots.is_some_and(|(before, now)| *before != now)
-            && self.problem().is_none()
     }
 }
 

@@ -65,7 +65,7 @@ pub(super) fn remove_lock(
 }
 
 /// Shuts a guest down if it runs, and kills it if that takes too long.
-pub(super) fn shut_down(system: &System, kind: GuestKind, id: u32) -> Result<()> {
+pub(crate) fn shut_down(system: &System, kind: GuestKind, id: u32) -> Result<()> {
     if !is_running(system, kind, id)? {
         return Ok(());
     }

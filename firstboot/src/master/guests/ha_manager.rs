@@ -5,18 +5,24 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use cias_guests::GuestMove;
+use cias_host::files;
 use cias_host::outcome::ErrorClass;
+use cias_host::runner::Command;
 use cias_host::system::System;
 use cias_host::wait::Wait;
 use cias_platform::cluster::{durability, ha_fencing};
 use cias_platform::fencing::ha_status::HaStatus;
-use cias_platform::guests::ha;
+use cias_platform::guests::{GuestKind, commands, ha, local};
+use cias_platform::pmxcfs;
 
 use super::restore::DISK_COPY_TIMEOUT;
 
 /// ha-manager reads its requests every ten seconds. After its active manager has gone, nobody reads
 /// them until that one's lock expires, which takes two minutes.
 const REQUEST_TIMEOUT: Duration = Duration::from_mins(4);
+
+/// How often a request is made within that time.
+const REQUEST_ATTEMPTS: u32 = 4;
 
 /// Waits until ha-manager's status `is_wanted`. `what` is what it has to do, for the error.
 fn wait_until(
@@ -29,10 +35,82 @@ fn wait_until(
     if Wait::new(system.runner, timeout).until(is_done)? {
         return Ok(());
     }
-    Err(ErrorClass::TryLater.error(format!(
+    Err(timed_out(what, timeout))
+}
+
+fn timed_out(what: &str, timeout: Duration) -> anyhow::Error {
+    ErrorClass::TryLater.error(format!(
         "waited {} s in vain for ha-manager to {what}: `ha-manager status` may show why",
         timeout.as_secs()
-    )))
+    ))
+}
+
+fn wait_until_settled(system: &System, kind: GuestKind, id: u32) -> Result<()> {
+    let what = format!("take a request for guest {id}");
+    wait_until(system, &what, REQUEST_TIMEOUT, |status| {
+        status.is_settled(kind, id)
+    })
+}
+
+/// Runs `command`, and waits until it `has_effect`. ha-manager drops a request that comes at a bad
+/// moment, so one that has left its queue without effect is repeated.
+fn request(
+    system: &System,
+    command: &Command,
+    what: &str,
+    has_effect: impl Fn() -> Result<bool>,
+) -> Result<()> {
+    for attempt in 0..REQUEST_ATTEMPTS {
+        if attempt == 0 || is_queue_empty(system)? {
+            system.runner.run(command)?;
+        }
+        if Wait::new(system.runner, REQUEST_TIMEOUT / REQUEST_ATTEMPTS).until(&has_effect)? {
+            return Ok(());
+        }
+    }
+    Err(timed_out(what, REQUEST_TIMEOUT))
+}
+
+fn is_queue_empty(system: &System) -> Result<bool> {
+    let queue = files::read_editable(&system.root.path(&pmxcfs::path("ha/crm_commands")))?;
+    Ok(queue.unwrap_or_default().trim().is_empty())
+}
+
+/// Shuts a guest of this node down. ha-manager keeps it off until [`start`], also after a boot.
+pub(crate) fn shut_down(system: &System, kind: GuestKind, id: u32) -> Result<()> {
+    let what = format!("shut guest {id} down");
+    let is_accepted = || {
+        let resources = ha::resources(&system.root)?;
+        Ok(resources
+            .get(&id)
+            .is_none_or(|resource| !resource.is_to_run))
+    };
+    wait_until_settled(system, kind, id)?;
+    request(
+        system,
+        &commands::shut_down_or_kill(kind, id),
+        &what,
+        is_accepted,
+    )?;
+    wait_until(system, &what, REQUEST_TIMEOUT, |status| {
+        status.is_settled(kind, id) && !has_process(system, kind, id)
+    })
+}
+
+/// Starts a guest of this node. ha-manager may choose another node for it.
+pub(crate) fn start(system: &System, own_name: &str, kind: GuestKind, id: u32) -> Result<()> {
+    let local_config = kind.config_file(own_name, id);
+    let runs = || Ok(has_process(system, kind, id) || !system.root.try_exists(&local_config)?);
+    request(
+        system,
+        &commands::start(kind, id),
+        &format!("start guest {id}"),
+        runs,
+    )
+}
+
+fn has_process(system: &System, kind: GuestKind, id: u32) -> bool {
+    local::guests_with_processes(&system.root, kind).contains(&id)
 }
 
 /// Asks for a migration, and waits for its end. ha-manager itself stops and starts the guest where
@@ -43,16 +121,14 @@ pub(super) fn migrate(system: &System, planned: &GuestMove) -> Result<()> {
     } = planned;
     let has_arrived = || system.root.exists(&kind.config_file(to, id));
 
-    let what = format!("take a request for guest {id}");
-    wait_until(system, &what, REQUEST_TIMEOUT, |status| {
-        status.is_settled(kind, id)
-    })?;
-    system.runner.run(&ha::migrate(kind, id, to))?;
-
-    let what = format!("move guest {id}");
-    wait_until(system, &what, REQUEST_TIMEOUT, |status| {
-        status.is_moving(kind, id) || has_arrived()
-    })?;
+    let has_begun = || Ok(HaStatus::read(&system.root).is_moving(kind, id) || has_arrived());
+    wait_until_settled(system, kind, id)?;
+    request(
+        system,
+        &ha::migrate(kind, id, to),
+        &format!("move guest {id}"),
+        has_begun,
+    )?;
     wait_while_moving(system, planned)?;
 
     ensure!(
@@ -109,7 +185,7 @@ mod tests {
     use std::path::PathBuf;
     use std::sync::Mutex;
 
-    use cias_host::runner::{Command, Output, Runner};
+    use cias_host::runner::{Output, Runner};
     use cias_host::system::Sysroot;
     use cias_host::testing::cluster::put;
     use cias_host::testing::{Tree, assert_fails};
@@ -185,10 +261,25 @@ mod tests {
     }
 
     #[test]
-    fn a_migration_that_fails_or_never_begins_is_an_error() {
+    fn a_migration_that_fails_is_an_error() {
         let failed = migrate_with(&[("migrate", "a"), ("started", "a")]);
         assert_fails(failed, ErrorClass::Failed, "has not gone to b");
-        assert_fails(migrate_with(&[]), ErrorClass::TryLater, "to move guest 101");
+    }
+
+    #[test]
+    fn a_request_is_repeated_if_it_was_dropped_and_not_while_it_is_queued() {
+        let status = r#"{"service_status": {"vm:101": {"state": "started", "node": "a"}}}"#;
+        for (queue, requests) in [("", 4), ("migrate vm:101 b\n", 1)] {
+            let tree = Tree::from_text(&format!("/etc/pve/ha/manager_status = {status}\n"));
+            put(&tree.root().path("/etc/pve/ha/crm_commands"), queue);
+            let fake = Pve9Fake::default();
+            let planned = GuestMove::new(101, "a", "b", cias_guests::MoveMethod::MigrateLive);
+
+            let result = migrate(&fake.on(tree.root()), &planned);
+
+            assert_fails(result, ErrorClass::TryLater, "to move guest 101");
+            assert_eq!(fake.lines(), vec!["ha-manager migrate vm:101 b"; requests]);
+        }
     }
 
     /// A stand-in for an ha-manager that reads no requests before `active_from`.

@@ -7,20 +7,22 @@ mod plan;
 mod requests;
 mod rollout;
 
-use std::fs::File;
-
 use anyhow::Result;
 use cias_platform::{Platform, apt};
-use nix::fcntl::Flock;
 
 use self::participant::UpdateStep;
 use self::rollout::{Rollout, RolloutEnd, UpdatedCluster};
 use super::local_node::{Confirmation, LocalNode, OPERATIONS_LOG, confirm, refused};
 use super::report::OperationReport;
+use super::{coordinator, stopped_guests};
 use crate::state::update::UpdateRecord;
 
 /// Begins an update, or resumes one that has stopped.
-pub(crate) fn run(local_node: &LocalNode, confirmation: Confirmation) -> Result<OperationReport> {
+pub(crate) fn run(
+    local_node: &LocalNode,
+    stops_guests: bool,
+    confirmation: Confirmation,
+) -> Result<OperationReport> {
     let root = local_node.root;
     if !apt::gets_updates(root) {
         return Err(refused(format!(
@@ -28,11 +30,18 @@ pub(crate) fn run(local_node: &LocalNode, confirmation: Confirmation) -> Result<
             Platform::of(root).name()
         )));
     }
-    let _lock = become_coordinator(local_node, |_| true)?;
+    let _lock = coordinator::lock_for_update(local_node)?;
 
     let earlier = UpdateRecord::read(root)?;
     let unfinished = earlier.as_ref().and_then(|it| it.current.as_deref());
-    let (record, mut plan) = plan::make(local_node, local_node.refresh_peers()?, unfinished)?;
+    // The consent was given for the whole update.
+    let stops_guests = stops_guests || earlier.as_ref().is_some_and(|it| it.stops_guests);
+    let (record, mut plan) = plan::make(
+        local_node,
+        local_node.refresh_peers()?,
+        unfinished,
+        stops_guests,
+    )?;
     if earlier.is_none() {
         if record.remaining.is_empty() {
             return Ok(plan);
@@ -53,7 +62,7 @@ pub(crate) fn run(local_node: &LocalNode, confirmation: Confirmation) -> Result<
 
 /// Goes on with the update that has rebooted this node. The agent calls this.
 pub(crate) fn resume_after_reboot(local_node: &LocalNode) -> Result<OperationReport> {
-    let _lock = become_coordinator(local_node, |_| true)?;
+    let _lock = coordinator::lock_for_update(local_node)?;
     match UpdateRecord::read(local_node.root)? {
         Some(record) if record.resumes_on(local_node.root, &local_node.identity.name) => {
             roll_out(local_node, record)
@@ -64,7 +73,7 @@ pub(crate) fn resume_after_reboot(local_node: &LocalNode) -> Result<OperationRep
 
 /// Forgets an update that has stopped. The node at which it did may be dead.
 pub(crate) fn cancel(local_node: &LocalNode) -> Result<OperationReport> {
-    let _lock = become_coordinator(local_node, |name| local_node.is_reachable(name))?;
+    let _lock = coordinator::lock_for_update(local_node)?;
     UpdateRecord::remove(local_node.root)?;
 
     let mut report = OperationReport::from_steps(["any unfinished update is cancelled"]);
@@ -78,20 +87,6 @@ pub(crate) fn cancel(local_node: &LocalNode) -> Result<OperationReport> {
         }
     }
     Ok(report)
-}
-
-/// Each node locks before it asks the others, so two that begin at once cannot both succeed.
-fn become_coordinator(
-    local_node: &LocalNode,
-    must_answer: impl Fn(&str) -> bool,
-) -> Result<Flock<File>> {
-    let lock = participant::lock_as_coordinator(local_node)?;
-    for peer in local_node.refresh_peers()? {
-        if peer.name != local_node.identity.name && must_answer(&peer.name) {
-            local_node.execute(&peer.name, UpdateStep::CheckIdle)?;
-        }
-    }
-    Ok(lock)
 }
 
 fn roll_out(local_node: &LocalNode, record: UpdateRecord) -> Result<OperationReport> {
@@ -120,8 +115,15 @@ fn roll_out(local_node: &LocalNode, record: UpdateRecord) -> Result<OperationRep
 fn record_failure(
     local_node: &LocalNode,
     mut record: UpdateRecord,
-    error: anyhow::Error,
+    mut error: anyhow::Error,
 ) -> anyhow::Error {
+    if let Some(node) = &record.current
+        && stopped_guests::of_node(local_node.root, node).is_ok_and(|ids| !ids.is_empty())
+    {
+        error = error.context(format!(
+            "guests that cannot move are OFF until it goes on, or until `cias maintenance off {node}`"
+        ));
+    }
     record.failure = Some(format!("{error:#}"));
     if let Err(unsaved) = local_node.save(&record) {
         log::warn!("the failure could not be recorded: {unsaved:#}");

@@ -3,7 +3,6 @@
 use std::fs::File;
 
 use anyhow::{Context, Result};
-use cias_host::files;
 use cias_host::outcome::ErrorClass;
 use cias_platform::apt::{self, PackageChange};
 use cias_platform::cluster::{conf, qdevice};
@@ -13,19 +12,17 @@ use serde::{Deserialize, Serialize};
 
 use crate::cluster::peers::{self, ClusterPeer};
 use crate::diagnostics::doctor;
-use crate::operations::local_node::{Confirmation, LocalNode, OPERATIONS_LOG, refused};
-use crate::operations::maintenance;
+use crate::operations::evacuate::EvacuationOptions;
+use crate::operations::local_node::{Confirmation, LocalNode, refused};
 use crate::operations::report::OperationReport;
+use crate::operations::{coordinator, maintenance};
 use crate::services::hooks;
 use crate::state::engine;
-
-/// The coordinator holds this lock. The lock of operations is taken by single steps.
-const COORDINATOR_LOCK: &str = "/run/cias/update.lock";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum UpdateStep {
-    /// Fails if the node coordinates an update.
+    /// Fails if the node is busy with a cluster-wide operation.
     CheckIdle,
     /// Fails unless the doctor finds nothing. Only a node's own doctor reports on it while it is in
     /// maintenance.
@@ -33,13 +30,17 @@ pub(crate) enum UpdateStep {
     /// The same, and nothing may be pending, such as copies of chunks.
     CheckHealthy,
     /// Fails unless the cluster can spare the node. The reply says where its guests would go.
-    PlanEvacuation,
+    PlanEvacuationWith(EvacuationOptions),
     Download,
-    Evacuate,
+    EvacuateWith(EvacuationOptions),
     Install,
     Reboot,
     Converge,
     EndMaintenance,
+    /// To and from release 0.3.0, which has no options.
+    PlanEvacuation,
+    /// Likewise.
+    Evacuate,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -68,24 +69,33 @@ fn acceptable_changes(local_node: &LocalNode) -> Result<Vec<PackageChange>> {
     }
 }
 
-pub(super) fn lock_as_coordinator(local_node: &LocalNode) -> Result<Flock<File>> {
-    files::try_lock(&local_node.root.path(COORDINATOR_LOCK), || {
-        let name = &local_node.identity.name;
-        format!("an update is running on {name}: {OPERATIONS_LOG} there shows how far it is")
-    })
-}
-
 pub(in crate::operations) fn execute(
     local_node: &LocalNode,
     step: UpdateStep,
 ) -> Result<OperationReport> {
     match step {
-        UpdateStep::PlanEvacuation => return evacuate(local_node, Confirmation::DryRun),
-        UpdateStep::Evacuate => return evacuate(local_node, Confirmation::AssumeYes),
+        UpdateStep::PlanEvacuation => {
+            return execute(
+                local_node,
+                UpdateStep::PlanEvacuationWith(EvacuationOptions::default()),
+            );
+        }
+        UpdateStep::Evacuate => {
+            return execute(
+                local_node,
+                UpdateStep::EvacuateWith(EvacuationOptions::default()),
+            );
+        }
+        UpdateStep::PlanEvacuationWith(options) => {
+            return evacuate(local_node, options, Confirmation::DryRun);
+        }
+        UpdateStep::EvacuateWith(options) => {
+            return evacuate(local_node, options, Confirmation::AssumeYes);
+        }
         UpdateStep::EndMaintenance => {
             return maintenance::end(local_node, None, Confirmation::AssumeYes);
         }
-        UpdateStep::CheckIdle => drop(lock_as_coordinator(local_node)?),
+        UpdateStep::CheckIdle => coordinator::require_idle(local_node)?,
         UpdateStep::CheckNoFindings => check_health(local_node, true)?,
         UpdateStep::CheckHealthy => check_health(local_node, false)?,
         UpdateStep::Download => apt::download(local_node.system)?,
@@ -130,14 +140,18 @@ fn check_health(local_node: &LocalNode, accepts_pending: bool) -> Result<()> {
     Err(ErrorClass::TryLater.error(format!("`cias doctor` reports: {obstacle}")))
 }
 
-fn evacuate(local_node: &LocalNode, confirmation: Confirmation) -> Result<OperationReport> {
+fn evacuate(
+    local_node: &LocalNode,
+    options: EvacuationOptions,
+    confirmation: Confirmation,
+) -> Result<OperationReport> {
     let _lock = local_node.lock_operations()?;
     require_in_service(
         &local_node.refresh_peers()?,
         Some(&local_node.identity.name),
     )?;
     require_majorities_without_this_node(local_node)?;
-    maintenance::evacuate_this_node(local_node, false, confirmation)
+    maintenance::evacuate_this_node(local_node, false, options, confirmation)
 }
 
 /// Refuses if a node other than the `exception` is in maintenance. It may be powered off at any time.

@@ -1,44 +1,83 @@
 //! Finds out which nodes need an update, and what that means for their guests.
 
+use std::cmp::Reverse;
+
 use anyhow::Result;
 use cias_platform::apt::PackageChange;
 
 use super::participant::{UpdateStep, require_in_service};
 use super::rollout::UpdatedCluster;
 use crate::cluster::peers::ClusterPeer;
+use crate::operations::evacuate::EvacuationOptions;
 use crate::operations::local_node::LocalNode;
+use crate::operations::qemu::{self, QemuVersion};
 use crate::operations::report::OperationReport;
 use crate::operations::request;
 use crate::state::update::UpdateRecord;
+
+/// How outdated a node is.
+struct SurveyedNode {
+    peer: ClusterPeer,
+    qemu: Option<QemuVersion>,
+    pending_packages: usize,
+    /// What the node has to do, as the plan says it.
+    work: Vec<String>,
+}
+
+impl SurveyedNode {
+    fn read(local_node: &LocalNode, peer: ClusterPeer) -> Result<Self> {
+        log::info!("{} looks for updates", peer.name);
+        let changes = local_node.request(&peer, request::ListUpdates)?;
+        let mut work = describe_changes(&changes);
+        match local_node.boot_state(&peer.name)?.reboot_reason {
+            Some(reason) => work.push(format!("reboots, because {reason}")),
+            None if !work.is_empty() => work.push("reboots if that is needed".to_owned()),
+            None => {}
+        }
+        Ok(Self {
+            qemu: qemu::installed_on(local_node, &peer)?,
+            peer,
+            pending_packages: changes.len(),
+            work,
+        })
+    }
+}
 
 /// The record with which the update begins, and the plan as it is shown. `members` has the Master
 /// last. An earlier update has left the node `unfinished` in maintenance.
 pub(super) fn make(
     local_node: &LocalNode,
-    mut members: Vec<ClusterPeer>,
+    members: Vec<ClusterPeer>,
     unfinished: Option<&str>,
+    stops_guests: bool,
 ) -> Result<(UpdateRecord, OperationReport)> {
     let me = &local_node.identity.name;
-    let is_unfinished = |peer: &ClusterPeer| unfinished == Some(peer.name.as_str());
     require_in_service(&members, unfinished)?;
-    // This node comes last, so that the administrator can watch for as long as possible.
-    members.sort_by_key(|peer| (!is_unfinished(peer), peer.name == *me));
+    let mut nodes = Vec::new();
+    for peer in members {
+        nodes.push(SurveyedNode::read(local_node, peer)?);
+    }
+    // With the oldest QEMU first, each node's VMs can run on all others. Among equals this node
+    // comes last, so that the administrator can watch for as long as possible.
+    nodes.sort_by_key(|node| {
+        let name = node.peer.name.as_str();
+        let freshness = (node.qemu, Reverse(node.pending_packages));
+        (
+            unfinished != Some(name),
+            !node.work.is_empty(),
+            freshness,
+            name == me,
+        )
+    });
 
     let mut record = UpdateRecord {
         coordinator: me.clone(),
+        stops_guests,
         ..UpdateRecord::default()
     };
     let mut plan = OperationReport::default();
-    for peer in &members {
+    for SurveyedNode { peer, mut work, .. } in nodes {
         let name = &peer.name;
-        log::info!("{name} looks for updates");
-        let mut work = describe_changes(&local_node.request(peer, request::ListUpdates)?);
-        match local_node.boot_state(name)?.reboot_reason {
-            Some(reason) => work.push(format!("reboots, because {reason}")),
-            None if !work.is_empty() => work.push("reboots if that is needed".to_owned()),
-            None => {}
-        }
-
         if peer.in_maintenance {
             record.current = Some(name.clone());
             work.push("leaves the maintenance of the unfinished update".to_owned());
@@ -48,13 +87,21 @@ pub(super) fn make(
             record.remaining.push(name.clone());
             // Where guests can go is not known while a node is out of service.
             if record.current.is_none() {
-                let moves = local_node.execute(name, UpdateStep::PlanEvacuation)?.steps;
+                let step = UpdateStep::PlanEvacuationWith(EvacuationOptions {
+                    stops_guests,
+                    ignores_qemu: record.remaining.len() > 1,
+                });
+                let moves = local_node.execute(name, step)?.steps;
                 plan.steps.push(format!("{name} goes into maintenance"));
                 plan.steps.extend(moves);
             }
         }
         plan.steps
             .extend(work.iter().map(|line| format!("{name} {line}")));
+    }
+    if stops_guests && (record.current.is_some() || !record.remaining.is_empty()) {
+        let line = "any guest that cannot move is SHUT DOWN for its node's turn";
+        plan.steps.push(line.to_owned());
     }
     Ok((record, plan))
 }

@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 
 use super::participant::{BootState, UpdateStep};
 use super::rollout::UpdatedCluster;
 use crate::cluster::peers;
+use crate::cluster::remote::OlderRelease;
 use crate::operations::local_node::{LocalNode, SETTLE_TIMEOUT};
 use crate::operations::report::OperationReport;
 use crate::operations::request;
@@ -25,7 +26,19 @@ impl UpdatedCluster for LocalNode<'_> {
     }
 
     fn execute(&self, node: &str, step: UpdateStep) -> Result<OperationReport> {
-        self.request(&peers::find(self.root, node)?, request::Update(step))
+        let peer = peers::find(self.root, node)?;
+        let reply = self.request(&peer, request::Update(step));
+        let older_step = match step {
+            UpdateStep::PlanEvacuationWith(_) => UpdateStep::PlanEvacuation,
+            UpdateStep::EvacuateWith(_) => UpdateStep::Evacuate,
+            _ => return reply,
+        };
+        match reply {
+            Err(error) if error.is::<OlderRelease>() => self
+                .request(&peer, request::Update(older_step))
+                .with_context(|| format!("{error}, which shuts no guest down")),
+            reply => reply,
+        }
     }
 
     fn wait_until_passed(&self, node: &str, check: UpdateStep) -> Result<()> {

@@ -20,7 +20,7 @@ use crate::master::guests::moves;
 use crate::notify::event;
 use crate::operations::local_node::LocalNode;
 use crate::operations::report::OperationReport;
-use crate::operations::{forget, last_copies, remove, user_storage};
+use crate::operations::{coordinator, forget, last_copies, remove, user_storage};
 use crate::services::moosefs::chunks::MetadataClient;
 use crate::services::moosefs::detect;
 
@@ -226,6 +226,10 @@ fn restore_or_remove(pass: &WatchPass, name: &str, outage: &mut Outage) -> Resul
             )
         }
         RemovalStep::Remove if pass.may_act => {
+            let _lock = match coordinator::lock(local_node, &format!("the removal of {name}")) {
+                Ok(lock) => lock,
+                Err(busy) => return Ok(pass.idle(&format!("{name} stays for now: {busy:#}"))),
+            };
             log::info!(
                 "watch nodes: removes {name}: it has been unreachable for longer than watch.minutes, and has no guest with a local disk"
             );

@@ -8,8 +8,23 @@ use rustix::fs::{FlockOperation, fcntl_lock};
 
 use super::PeerState::{Alive, Died};
 use super::{assert_prints, master, pve_snapshot};
+use crate::support::node::Node;
 
 const VM_ON_SHARED_STORAGE: &str = "memory: 512\nvirtio0: a_mfs:101/disk.raw\n";
+
+const IDLE_PEER: &str =
+    r#"/bin/dd bs=4096 count=1 status=none >>$ROOT/requests; echo '{"Ok": null}'"#;
+
+/// The node has listed its guests, asked the others whether they are idle, and done nothing else.
+fn assert_has_only_asked(node: &Node) {
+    let calls = node.read("calls");
+    let is_question = |call: &str| call.ends_with(" list") || call.ends_with(" obey");
+    assert!(calls.lines().all(is_question), "{calls}");
+    assert_eq!(
+        node.read("requests").replace("\"running-operation\"", ""),
+        ""
+    );
+}
 
 #[test]
 fn a_node_that_cannot_hand_everything_over_does_not_begin_to_leave() {
@@ -37,24 +52,20 @@ fn a_node_that_cannot_hand_everything_over_does_not_begin_to_leave() {
         ),
     ] {
         let node = master(others, "");
+        node.stub("ssh", Some(IDLE_PEER));
         node.put("etc/pve/nodes/a/qemu-server/101.conf", guest);
         node.stub("qm", Some("echo '101 name running 512 1.00 7'"));
         let before = pve_snapshot(&node);
         assert_prints(&node, "leave --yes", 5, &[wanted]);
         assert_eq!(pve_snapshot(&node), before, "{wanted}");
-        assert!(
-            node.read("calls")
-                .lines()
-                .all(|call| call.ends_with(" list")),
-            "{}",
-            node.read("calls")
-        );
+        assert_has_only_asked(&node);
     }
 }
 
 #[test]
 fn every_obstacle_to_migration_is_listed_before_any_guest_moves() {
     let node = master(&[Alive], "");
+    node.stub("ssh", Some(IDLE_PEER));
     for (id, more) in [
         (101, ""),
         (102, "usb0: host=1:2\nide2: local:iso/a.iso,media=cdrom\n"),
@@ -86,13 +97,7 @@ fn every_obstacle_to_migration_is_listed_before_any_guest_moves() {
         assert_prints(&node, words, 5, &obstacles);
     }
     assert_eq!(pve_snapshot(&node), before);
-    assert!(
-        node.read("calls")
-            .lines()
-            .all(|call| call.ends_with(" list")),
-        "{}",
-        node.read("calls")
-    );
+    assert_has_only_asked(&node);
 }
 
 #[test]

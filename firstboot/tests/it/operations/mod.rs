@@ -4,10 +4,12 @@
 //! Stand-in: plain files replace the running cluster and the election daemon's view.
 
 mod commands;
+mod exclusion;
 mod hooks;
 mod pve9;
 mod qdevice;
 mod removal;
+mod stop_guests;
 mod survival;
 mod update;
 mod user_storage;

@@ -2,11 +2,13 @@
 //! `cias update`; the lab's scenario `update` runs all of it with the real programs.
 
 use std::io::Write;
+use std::os::unix::net::UnixListener;
 use std::process::Stdio;
 use std::time::Duration;
 
 use cias_host::runner::HostRunner;
 use cias_host::wait::Wait;
+use rustix::fs::{FlockOperation, fcntl_lock};
 use serde_json::json;
 
 use super::PeerState::{self, Alive, Died};
@@ -18,11 +20,17 @@ const RECORD: &str = "etc/pve/priv/cias/update.json";
 
 const OWN_MAINTENANCE: &str = "etc/pve/priv/cias/maintenance/a";
 
-/// The other nodes are up to date.
-const SSH: &str = r#"case $(/bin/dd bs=4096 count=1 status=none) in
+/// The other nodes are up to date, and have different versions of QEMU.
+const SSH: &str = r#"case $* in
+    *10.254.1.2*dpkg-query*) echo 'pve-qemu-kvm 9.2.0-1'; exit ;;
+    *dpkg-query*) echo 'pve-qemu-kvm 11.0.0-3'; exit ;;
+esac
+case $(/bin/dd bs=4096 count=1 status=none) in
     *list-updates*) echo '{"Ok": []}' ;;
     *boot-state*) echo '{"Ok": {"boot_id": "1"}}' ;;
-    *check-idle*) echo '{"Ok": {"steps": [], "left": []}}' ;;
+    *running-operation*) echo '{"Ok": null}' ;;
+    *plan-evacuation-with*) exit 2 ;;
+    *plan-evacuation*) echo '{"Ok": {"steps": [], "left": []}}' ;;
     *) exit 255 ;;
 esac"#;
 
@@ -174,6 +182,12 @@ fn apt_runs_to_its_end_when_the_command_is_killed() {
     let mut input = child.stdin.take().unwrap();
     input.write_all(br#"{"update": "install"}"#).unwrap();
     assert!(logs("begun"));
+    assert_prints(
+        &node,
+        "maintenance off",
+        6,
+        &["a step of another operation"],
+    );
     child.kill().unwrap();
     child.wait().unwrap();
 
@@ -218,4 +232,91 @@ fn a_damaged_record_names_the_command_that_clears_it() {
 
     assert_prints(&node, "update --cancel", 0, &["cancelled"]);
     assert_prints(&node, "update --dry-run", 0, &["b is up to date"]);
+}
+
+fn install_qemu(node: &Node, version: &str) {
+    let others = node.read("var/lib/dpkg/status");
+    let package =
+        format!("Package: pve-qemu-kvm\nStatus: install ok installed\nVersion: {version}\n");
+    node.put("var/lib/dpkg/status", format!("{package}\n{others}"));
+}
+
+fn run_vm(node: &Node, config: &str) {
+    let config = format!("virtio0: a_mfs:101/disk.raw\n{config}\n");
+    node.put("etc/pve/nodes/a/qemu-server/101.conf", config);
+    node.stub("qm", Some("echo '101 name running 512 1.00 7'"));
+}
+
+#[test]
+fn only_its_own_option_consents_to_shutting_a_guest_down() {
+    let node = outdated_node(&[Alive, Alive], "");
+    run_vm(&node, "usb0: host=1:2");
+    for words in ["update --yes", "maintenance on --force"] {
+        assert_prints(&node, words, 5, &["remove usb0", "--stop-guests"]);
+    }
+    assert_step(&node, "evacuate", "remove usb0");
+
+    let plan = ["guest 101 is SHUT DOWN until the maintenance ends"];
+    assert_prints(&node, "update --stop-guests --dry-run", 0, &plan);
+    assert!(!node.read("calls").contains("shutdown"));
+    assert_untouched(&node);
+}
+
+#[test]
+fn the_oldest_qemu_goes_first_and_then_the_node_with_the_most_updates() {
+    let node = outdated_node(&[Alive, Alive], "");
+    let one_update = r#"{"Ok": [{"name": "x", "new_version": "2"}]}"#;
+    node.stub("ssh", Some(&SSH.replace(r#"{"Ok": []}"#, one_update)));
+    install_qemu(&node, "11.0.2-1");
+    let order = || {
+        let (plan, _) = node.assert_exit(0, &["update", "--dry-run"]);
+        let lines = plan.lines();
+        lines
+            .filter_map(|line| line.strip_suffix(" goes into maintenance"))
+            .collect::<String>()
+    };
+    assert_eq!(order(), "cba");
+
+    node.put("simulation", "Inst x (2 P [all])\nInst y (2 P [all])\n");
+    assert_eq!(order(), "cab");
+}
+
+#[test]
+fn no_vm_goes_to_a_qemu_that_is_older_than_its_machine_type() {
+    let node = outdated_node(&[Alive, Alive], "");
+    install_qemu(&node, "11.1.0-1");
+    let plan = "maintenance on --dry-run";
+    for (config, code, wanted) in [
+        ("machine: pc-i440fx-9.2+pve1", 0, "guest 101 goes to c"),
+        (
+            "machine: type=pc-q35-10.0,viommu=intel",
+            0,
+            "guest 101 goes to b",
+        ),
+        ("machine: q35", 5, "it needs QEMU 11.1, and b has 11.0"),
+    ] {
+        run_vm(&node, config);
+        assert_prints(&node, plan, code, &[wanted]);
+    }
+
+    // This VM was started before its node's QEMU was updated.
+    let pid_file = node.put("var/run/qemu-server/101.pid", "");
+    let monitor = UnixListener::bind(pid_file.with_extension("qmp")).unwrap();
+    std::thread::spawn(move || {
+        let greeting = json!({"QMP": {"version": {"qemu": {"micro": 2, "minor": 0, "major": 11}}}});
+        for client in monitor.incoming() {
+            writeln!(client.unwrap(), "{greeting}").unwrap();
+        }
+    });
+    assert_prints(&node, plan, 0, &["guest 101 goes to b"]);
+
+    // This process plays a VM that has migrated here, and holds the lock on its pid file.
+    let pid_file = std::fs::File::create(pid_file).unwrap();
+    fcntl_lock(&pid_file, FlockOperation::LockExclusive).unwrap();
+    let command_line = "kvm\0-machine\0type=pc-q35-9.2+pve0\0";
+    node.put(
+        &format!("proc/{}/cmdline", std::process::id()),
+        command_line,
+    );
+    assert_prints(&node, plan, 0, &["guest 101 goes to c"]);
 }

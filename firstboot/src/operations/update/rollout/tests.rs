@@ -65,7 +65,7 @@ impl UpdatedCluster for FakeCluster {
         let mut installed = self.installed.borrow_mut();
         match step {
             UpdateStep::CheckHealthy => self.is_known_healthy.set(true),
-            UpdateStep::Evacuate => {
+            UpdateStep::EvacuateWith(_) => {
                 let before = self.in_maintenance.replace(Some(node.to_owned()));
                 assert!(before.is_none_or(|other| other == node));
                 assert!(self.is_known_healthy.get() || installed.contains_key(node));

@@ -1,0 +1,185 @@
+//! Lets only one cluster-wide operation run at a time (docs/dev/operations.md#one-operation-at-a-time).
+//!
+//! The coordinator locks a file on its own node, and then asks the others whether they hold theirs.
+//! So two that begin at once cannot both succeed, no quorum is needed, and a lock ends with its process.
+
+use std::fs::File;
+use std::io::Write;
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use cias_host::outcome::ErrorClass;
+use cias_host::system::Sysroot;
+use cias_host::{files, parallel, wait};
+use cias_platform::cluster::liveness;
+use cias_platform::cluster::members::Members;
+use nix::fcntl::Flock;
+
+use super::local_node::{LocalNode, OPERATIONS_LOG};
+use super::request;
+use super::update::participant::UpdateStep;
+use crate::cluster::peers::{self, ClusterPeer};
+use crate::cluster::remote::OlderRelease;
+use crate::master::elector::view::ElectorView;
+use crate::state::pause::LEFT_MARKER;
+use crate::state::update::UpdateRecord;
+
+/// Names the operation that holds it. Release 0.3.0 locks it only for an update, and leaves it empty.
+const COORDINATOR_LOCK: &str = "/run/cias/update.lock";
+
+/// Held during a long request, which goes on if its coordinator dies.
+const STEP_LOCK: &str = "/run/cias/step.lock";
+
+const UPDATE: &str = "an update";
+
+const PMXCFS_TIMEOUT: Duration = Duration::from_secs(10);
+
+const MAX_PARALLEL_REQUESTS: usize = 32;
+
+/// Makes this node the coordinator of `operation`, until the lock is dropped. A node that does not
+/// answer is passed over, because a broken node must not prevent its own repair.
+pub(super) fn lock(local_node: &LocalNode, operation: &str) -> Result<Flock<File>> {
+    let lock = lock_this_node(local_node, operation)?;
+    // The others no longer accept the key of a node that has left.
+    if local_node.root.try_exists(LEFT_MARKER)? {
+        return Ok(lock);
+    }
+
+    for unanswered in ask_others(local_node)? {
+        log::warn!("{unanswered:#}");
+    }
+    require_no_rebooting_coordinator(local_node.root)?;
+    Ok(lock)
+}
+
+/// The same for `cias update`, for which each reachable node must answer.
+pub(super) fn lock_for_update(local_node: &LocalNode) -> Result<Flock<File>> {
+    let lock = lock_this_node(local_node, UPDATE)?;
+    local_node.refresh_peers()?;
+    match ask_others(local_node)?.pop() {
+        Some(unanswered) => Err(unanswered),
+        None => Ok(lock),
+    }
+}
+
+/// Keeps new operations from beginning while this node serves a request. `None` if an earlier
+/// request does so already.
+pub(super) fn lock_step(root: &Sysroot) -> Option<Flock<File>> {
+    files::try_lock(&root.path(STEP_LOCK), String::new).ok()
+}
+
+/// A sentence about the operation that runs on this node, if one does.
+pub(super) fn running_operation(local_node: &LocalNode) -> Result<Option<String>> {
+    match require_idle(local_node) {
+        Ok(()) => Ok(None),
+        Err(error) if ErrorClass::of(&error) == ErrorClass::TryLater => Ok(Some(error.to_string())),
+        Err(error) => Err(error),
+    }
+}
+
+pub(super) fn require_idle(local_node: &LocalNode) -> Result<()> {
+    try_lock(local_node).map(drop)
+}
+
+fn try_lock(local_node: &LocalNode) -> Result<Flock<File>> {
+    let root = local_node.root;
+    let name = &local_node.identity.name;
+    let busy = |operation: &str| {
+        format!("{operation} is running on {name}: {OPERATIONS_LOG} there shows how far it is")
+    };
+
+    let lock = files::try_lock(&root.path(COORDINATOR_LOCK), || {
+        let holder = root.read_trimmed(COORDINATOR_LOCK).unwrap_or_default();
+        busy(if holder.is_empty() { UPDATE } else { &holder })
+    })?;
+    files::try_lock(&root.path(STEP_LOCK), || {
+        busy("a step of another operation")
+    })?;
+    Ok(lock)
+}
+
+fn lock_this_node(local_node: &LocalNode, operation: &str) -> Result<Flock<File>> {
+    let mut lock = try_lock(local_node)?;
+    let written = lock
+        .set_len(0)
+        .and_then(|()| lock.write_all(operation.as_bytes()));
+    // The name is only for messages, and a full /run must not prevent a repair.
+    if let Err(error) = written {
+        log::warn!("writing {COORDINATOR_LOCK}: {error}");
+    }
+    Ok(lock)
+}
+
+/// Fails if another node is busy. Returns an error for each reachable node that has not answered.
+fn ask_others(local_node: &LocalNode) -> Result<Vec<anyhow::Error>> {
+    let others = reachable_others(local_node);
+    let replies = parallel::parallel_map(&others, MAX_PARALLEL_REQUESTS, |peer| {
+        ask(local_node, peer)
+            .with_context(|| format!("it is unknown whether an operation runs on {}", peer.name))
+    });
+
+    let mut running = Vec::new();
+    let mut unanswered = Vec::new();
+    for reply in replies {
+        match reply {
+            Ok(operation) => running.extend(operation),
+            Err(error) => unanswered.push(error),
+        }
+    }
+    if !running.is_empty() {
+        return Err(ErrorClass::TryLater.error(running.join("; ")));
+    }
+    Ok(unanswered)
+}
+
+fn reachable_others(local_node: &LocalNode) -> Vec<ClusterPeer> {
+    let view = ElectorView::read_fresh(local_node.root);
+    let members = read_pmxcfs(local_node.root, Members::read).unwrap_or_default();
+    let mut others = peers::all_or_warn(local_node.root);
+    others.retain(|ClusterPeer { name, .. }| {
+        let is_heard = view.as_ref().is_some_and(|view| view.is_reachable(name));
+        *name != local_node.identity.name && (is_heard || members.is_online(name))
+    });
+    others
+}
+
+/// Gives up on an `/etc/pve` that fails or hangs, which the operation may be meant to repair.
+fn read_pmxcfs<T: Send + 'static>(
+    root: &Sysroot,
+    read: fn(&Sysroot) -> Result<Option<T>>,
+) -> Option<T> {
+    let root = root.clone();
+    wait::within(PMXCFS_TIMEOUT, move || read(&root))?.ok()?
+}
+
+fn ask(local_node: &LocalNode, peer: &ClusterPeer) -> Result<Option<String>> {
+    match local_node.request(peer, request::GetRunningOperation) {
+        Err(error) if error.is::<OlderRelease>() => {}
+        reply => return reply,
+    }
+
+    // Release 0.3.0 reports only its updates, and earlier ones report nothing.
+    match local_node.request(peer, request::Update(UpdateStep::CheckIdle)) {
+        Ok(_) => Ok(None),
+        Err(error) if error.is::<OlderRelease>() => Ok(None),
+        Err(error) if ErrorClass::of(&error) == ErrorClass::TryLater => {
+            Ok(Some(format!("{error:#}")))
+        }
+        Err(error) => Err(error),
+    }
+}
+
+/// No process holds the lock of an update while that reboots its own coordinator. Without quorum or
+/// a readable record it cannot go on, and so is in nobody's way.
+fn require_no_rebooting_coordinator(root: &Sysroot) -> Result<()> {
+    if let Some(record) = read_pmxcfs(root, UpdateRecord::read)
+        && record.awaits_coordinator()
+        && liveness::is_writable(root)
+    {
+        return Err(ErrorClass::TryLater.error(format!(
+            "an update goes on once {} has rebooted: wait for its end, or give it up with `cias update --cancel`",
+            record.coordinator
+        )));
+    }
+    Ok(())
+}

@@ -1,0 +1,275 @@
+//! The guests that cannot move, and that `--stop-guests` shuts down for their node's maintenance.
+//!
+//! Each is recorded before its shutdown. `cias maintenance off` starts it again, and the node's agent
+//! does so wherever that command could not.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+
+use anyhow::{Context, Result, bail};
+use cias_host::files;
+use cias_host::system::{Sysroot, System};
+use cias_platform::cluster::{durability, liveness};
+use cias_platform::guests::config::{self, GuestConfig};
+use cias_platform::guests::{ha, local};
+use cias_platform::pmxcfs;
+use nix::fcntl::Flock;
+use serde::{Deserialize, Serialize};
+
+use super::OPERATION_LOCK_FILE;
+use super::report::OperationReport;
+use crate::cluster::peers;
+use crate::master::guests::{control, ha_manager, ha_resources};
+use crate::notify::{self, Event, event::EventKind};
+use crate::services::guests::is_autostart_pending;
+use crate::state::update::UpdateRecord;
+use crate::state::{journal, pause};
+
+#[derive(Default, Serialize, Deserialize)]
+struct StoppedGuests {
+    /// Each guest's MAC addresses, which tell it from a later guest with its id.
+    guests: BTreeMap<u32, BTreeSet<String>>,
+}
+
+impl StoppedGuests {
+    fn file(node: &str) -> String {
+        format!("{}/cias-stopped-guests.json", pmxcfs::node_dir(node))
+    }
+
+    fn read(root: &Sysroot, node: &str) -> Result<Self> {
+        let record = root.try_read_json(&Self::file(node)).context(
+            "it is unknown which guests were shut down for the maintenance; start them by hand, and remove the record",
+        )?;
+        Ok(record.unwrap_or_default())
+    }
+
+    fn write(&self, root: &Sysroot, node: &str) -> Result<()> {
+        let path = root.path(&Self::file(node));
+        if self.guests.is_empty() {
+            files::remove(&path)?;
+        } else {
+            pmxcfs::write_shared(&path, serde_json::to_vec(self)?)?;
+        }
+        durability::sync_pmxcfs(root)
+    }
+}
+
+/// The guests that wait for the end of the maintenance of `node`.
+pub(super) fn of_node(root: &Sysroot, node: &str) -> Result<BTreeSet<u32>> {
+    Ok(StoppedGuests::read(root, node)?
+        .guests
+        .into_keys()
+        .collect())
+}
+
+fn lock(root: &Sysroot) -> Result<Flock<File>> {
+    files::lock_blocking(&root.path("/run/cias/stopped-guests.lock"))
+}
+
+/// Shuts these guests of this node down, against their start order. The node is marked as in
+/// maintenance already, or its agent would start them again.
+pub(super) fn stop(system: &System, me: &str, ids: &BTreeSet<u32>) -> Result<OperationReport> {
+    let root = &system.root;
+    let mut done = OperationReport::default();
+    if ids.is_empty() {
+        return Ok(done);
+    }
+    let _locks = [lock(root)?, ha_resources::lock(root)?];
+    let mut record = StoppedGuests::read(root, me)?;
+
+    for &local::LocalGuest { id, kind, .. } in local::local_guests(root)?.iter().rev() {
+        // A guest that its owner has stopped since the plan stays off afterwards.
+        if !ids.contains(&id) || !control::is_running(system, kind, id)? {
+            continue;
+        }
+        let guest = GuestConfig::read(root, &kind.config_file(me, id))?;
+        if !guest.lock.is_empty() {
+            bail!(
+                "guest {id} is locked by a {}: wait for its end, and repeat the command",
+                guest.lock
+            );
+        }
+        record.guests.insert(id, guest.macs);
+        record.write(root, me)?;
+
+        log::info!("guest {id} cannot move, and shuts down");
+        if ha::ha_manager_guests(root)?.contains(&id) {
+            ha_manager::shut_down(system, kind, id)?;
+        } else {
+            control::shut_down(system, kind, id)?;
+        }
+        done.steps
+            .push(format!("guest {id} is off until the maintenance ends"));
+    }
+    Ok(done)
+}
+
+/// Starts the recorded guests of this node. The agent tries those that fail once more, because the
+/// node may have only just booted.
+pub(super) fn start(system: &System, me: &str) -> Result<OperationReport> {
+    let _lock = lock(&system.root)?;
+    start_each(system, me, &of_node(&system.root, me)?, false)
+}
+
+/// For the agent: starts the recorded guests for which no command will come.
+pub(crate) fn start_overdue(root: &Sysroot) -> Result<()> {
+    if !liveness::is_writable(root) || pause::ensure_not_paused(root).is_err() {
+        return Ok(());
+    }
+    let me = &journal::read_identity(root)?.name;
+    if of_node(root, me)?.is_empty() || is_autostart_pending(root) {
+        return Ok(());
+    }
+
+    let _lock = lock(root)?;
+    let ids = overdue(root, me)?;
+    if ids.is_empty() {
+        return Ok(());
+    }
+    // apt may still be at work for a coordinator that has died.
+    let Ok(_no_operation) = files::try_lock(&root.path(OPERATION_LOCK_FILE), String::new) else {
+        return Ok(());
+    };
+
+    let runner = cias_platform::programs::runner();
+    let system = System::new(root.clone(), &runner);
+    let failures = start_each(&system, me, &ids, true)?.follow_ups;
+    if !failures.is_empty() {
+        let site = cias_site::installed::load(root)?;
+        let event = Event::report(
+            EventKind::Findings,
+            &site,
+            &notify::local_node(root),
+            &format!("a guest has not started after the maintenance of {me}"),
+            "remove the cause, and start the guest in the web interface",
+            &failures,
+        );
+        notify::send_event(&system, &site, event);
+    }
+    Ok(())
+}
+
+fn overdue(root: &Sysroot, me: &str) -> Result<BTreeSet<u32>> {
+    let ids = of_node(root, me)?;
+    if !root.try_exists(&peers::maintenance_marker(me))? {
+        return Ok(ids);
+    }
+    if UpdateRecord::read(root)?.is_some_and(|update| update.has_abandoned(me)) {
+        // ha-manager runs no guest on a node in maintenance.
+        return Ok(&ids - &ha::ha_manager_guests(root)?);
+    }
+    Ok(BTreeSet::new())
+}
+
+/// The caller holds the lock. Each failure is a follow-up.
+fn start_each(
+    system: &System,
+    me: &str,
+    ids: &BTreeSet<u32>,
+    is_last_attempt: bool,
+) -> Result<OperationReport> {
+    let root = &system.root;
+    let mut record = StoppedGuests::read(root, me)?;
+    let start_order = local::local_guests(root)?;
+    let mut due: Vec<_> = record.guests.clone().into_iter().collect();
+    due.retain(|(id, _)| ids.contains(id));
+    due.sort_by_key(|(id, _)| start_order.iter().position(|guest| guest.id == *id));
+
+    let mut done = OperationReport::default();
+    for (id, macs) in due {
+        match start_one(system, me, id, &macs) {
+            Ok(StartOutcome::Runs) => done.steps.push(format!("guest {id} runs again")),
+            Ok(StartOutcome::Gone) => done.steps.push(format!(
+                "guest {id} was moved, replaced or destroyed meanwhile, and is not started"
+            )),
+            Ok(StartOutcome::Locked) => {
+                done.steps
+                    .push(format!("guest {id} starts once it is no longer locked"));
+                continue;
+            }
+            Err(error) => {
+                done.follow_ups
+                    .push(format!("guest {id} has not started again: {error:#}"));
+                if !is_last_attempt {
+                    continue;
+                }
+            }
+        }
+        record.guests.remove(&id);
+        record.write(root, me)?;
+    }
+    Ok(done)
+}
+
+enum StartOutcome {
+    Runs,
+    Gone,
+    Locked,
+}
+
+fn start_one(system: &System, me: &str, id: u32, macs: &BTreeSet<String>) -> Result<StartOutcome> {
+    let root = &system.root;
+    let Some((_, kind)) = config::find_guest(root, id)?.filter(|(owner, _)| owner == me) else {
+        return Ok(StartOutcome::Gone);
+    };
+    let guest = GuestConfig::read(root, &kind.config_file(me, id))?;
+    if !macs.is_empty() && guest.macs.is_disjoint(macs) {
+        return Ok(StartOutcome::Gone);
+    }
+    // During its backup a stopped VM has a process, which ends with that backup.
+    if !guest.lock.is_empty() {
+        return Ok(StartOutcome::Locked);
+    }
+    // The shutdown of a command that was killed may still be under way.
+    if local::is_being_stopped(root, id) {
+        return Ok(StartOutcome::Locked);
+    }
+
+    log::info!("guest {id} starts again after the maintenance");
+    if ha::ha_manager_guests(root)?.contains(&id) {
+        ha_manager::start(system, me, kind, id)?;
+    } else {
+        control::start(system, me, id)?;
+    }
+    Ok(StartOutcome::Runs)
+}
+
+#[cfg(test)]
+mod tests {
+    use cias_host::clock;
+    use cias_host::testing::Tree;
+    use cias_host::testing::cluster::put;
+    use cias_platform::pmxcfs::cias::UNFINISHED_UPDATE;
+
+    use super::*;
+
+    #[test]
+    fn the_agent_starts_guests_only_after_the_maintenance_or_an_hour_without_a_coordinator() {
+        let tree = Tree::from_text("/etc/pve/ha/resources.cfg = vm: 102\n");
+        let root = tree.root();
+        let record = r#"{"guests": {"101": [], "102": []}}"#;
+        put(&root.path(&StoppedGuests::file("a")), record);
+        let due = || Vec::from_iter(overdue(&root, "a").unwrap());
+        assert_eq!(due(), [101, 102]);
+
+        put(&root.path(&peers::maintenance_marker("a")), "[]");
+        assert!(due().is_empty());
+
+        for (current, age, failure, wanted) in [
+            ("a", 4000, None, &[101][..]),
+            ("a", 60, None, &[]),
+            ("b", 4000, None, &[]),
+            ("a", 4000, Some("apt has failed".to_owned()), &[]),
+        ] {
+            let update = UpdateRecord {
+                current: Some(current.to_owned()),
+                saved_at: clock::unix_now() - age,
+                failure,
+                ..UpdateRecord::default()
+            };
+            let text = serde_json::to_string(&update).unwrap();
+            put(&root.path(UNFINISHED_UPDATE), &text);
+            assert_eq!(due(), wanted, "{text}");
+        }
+    }
+}
