@@ -11,18 +11,18 @@ use cias_host::system::{Sysroot, System};
 use cias_host::wait::Wait;
 use cias_host::{files, logging};
 use cias_platform::cluster::node_files;
-use cias_platform::cluster::snapshot::SAVED_SNAPSHOT_FILE;
 use cias_platform::{command, pmxcfs};
 use cias_site::{NodeIdentity, installed};
 use serde::{Deserialize, Serialize};
 
 use super::adopt;
-use crate::cluster::{database, last_cluster, peers};
+use crate::cluster::{database, peers};
 use crate::master::elector::view::ElectorView;
 use crate::services::{hooks, keepalived, moosefs};
+use crate::state::catalog::{self, InRemoval};
 use crate::state::journal::{self, Journal, JournalState};
 use crate::state::step::{Step, StepFinding};
-use crate::state::{agent, pause, port_delay, role, runtime};
+use crate::state::{pause, port_delay, role, runtime};
 
 /// How long a boot waits for a Master once it hears another node. After a site-wide power cut there
 /// is none.
@@ -198,15 +198,7 @@ pub(super) fn reset_removed_node(system: &System, journal: &mut Journal) -> Resu
 
     peers::save(root, &[])?;
     keepalived::step::remove_own_config(root)?;
-    for path in [
-        keepalived::step::MANUAL_SWITCH_MARKER,
-        moosefs::conf::DRAIN_MARKER,
-        role::VOTES_FILE,
-        last_cluster::MEMBER_OF_FILE,
-        agent::AGENT_STATE_FILE,
-    ] {
-        files::remove(&root.path(path))?;
-    }
+    delete_state_files(root, InRemoval::Deleted)?;
     journal.update(|state| *state = JournalState::default())?;
     FormerNode::end_reset(root)?;
     log::info!(
@@ -224,8 +216,14 @@ pub(super) fn mark_for_merge(root: &Sysroot) -> Result<()> {
 /// Removes the records that a removed node keeps, because it returns to the same cluster.
 fn forget_own_cluster(root: &Sysroot) -> Result<()> {
     hooks::forget_cluster_runs(root)?;
-    files::remove(&root.path(SAVED_SNAPSHOT_FILE))?;
-    files::remove(&root.path(moosefs::creation::CREATION_MARKER))
+    delete_state_files(root, InRemoval::DeletedInMerge)
+}
+
+fn delete_state_files(root: &Sysroot, fate: InRemoval) -> Result<()> {
+    for path in catalog::local_paths(|file| file.removal == fate) {
+        files::remove(&root.path(&path))?;
+    }
+    Ok(())
 }
 
 /// Ends the return of a server that has become a founder, which has no [`RestoreSettingsStep`].

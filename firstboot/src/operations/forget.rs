@@ -29,6 +29,7 @@ use crate::cluster::qdevice;
 use crate::master::guests::ha_manager;
 use crate::notify::{self, event};
 use crate::services::moosefs::chunks::MetadataClient;
+use crate::state::catalog;
 
 /// How long corosync may take to count the votes after a node has stopped it cleanly.
 const RECOUNT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -371,7 +372,9 @@ fn clean_up_after(
             .map(|file| format!("{kept}/{file} is of a guest whose disks are on {name}")),
     );
 
-    files::remove(&root.path(&peers::maintenance_marker(name)))?;
+    for entry in catalog::cluster_entries_of(name) {
+        files::remove(&root.path(&entry))?;
+    }
     for file in cluster::of(root).files_naming_nodes() {
         let text = files::read_editable(&root.path(file))?.unwrap_or_default();
         if text

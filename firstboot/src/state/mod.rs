@@ -2,6 +2,7 @@
 
 pub mod agent;
 pub(crate) mod carried_over;
+pub mod catalog;
 pub(crate) mod engine;
 pub(crate) mod events;
 pub mod journal;

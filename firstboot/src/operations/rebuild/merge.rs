@@ -13,9 +13,10 @@ use cias_platform::pmxcfs;
 
 use crate::master::guests::moves;
 use crate::operations::request::NodeHoldings;
+use crate::state::catalog::{self, InRebuild};
 
-/// These belong to the old cluster alone, as its configuration does, and are not carried over.
-const OLD_CLUSTER_PATHS: [&str; 2] = ["priv/lock/", MOVES_PATH];
+/// The locks of Proxmox VE belong to the old cluster alone, as its configuration does.
+const LOCKS_PATH: &str = "priv/lock/";
 
 const MOVES_PATH: &str = "priv/cias/moves/";
 
@@ -228,9 +229,8 @@ pub(crate) fn belongs_to_old_cluster(stack: &dyn ClusterStack, path: &str) -> bo
     pmxcfs::path(path).starts_with(stack.shared_conf())
         || ha_fencing::DECISION_FILES.contains(&path)
         || ha_fencing::is_node_report(path)
-        || OLD_CLUSTER_PATHS
-            .iter()
-            .any(|prefix| path.starts_with(prefix))
+        || path.starts_with(LOCKS_PATH)
+        || catalog::find_in_pmxcfs(path).is_some_and(|file| file.rebuild == InRebuild::Dropped)
 }
 
 /// The node on which a guest runs, else the one that has its local disks, else its `last_owner`.

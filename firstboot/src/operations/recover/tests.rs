@@ -121,6 +121,10 @@ fn the_sites_files_get_the_new_names_and_the_old_membership_is_left_out() {
         ("priv/authorized_keys", ""),
         ("priv/cias/gateway-machine/record.json", "{}"),
         ("priv/cias/gateway/key", "key"),
+        (
+            "priv/cias/health/acknowledged",
+            "memory\nsmart:sda@gone\nsmart:sdb@n1\n",
+        ),
         ("priv/cias/ledger/0", ""),
         ("priv/pve-root-ca.key", ""),
         ("priv/shadow.cfg", "hash"),
@@ -140,6 +144,7 @@ fn the_sites_files_get_the_new_names_and_the_old_membership_is_left_out() {
                 "nodes/n2/host.fw": "rules",
                 "priv/cias/gateway-machine/record.json": "{}",
                 "priv/cias/gateway/key": "key",
+                "priv/cias/health/acknowledged": "memory\nsmart:sdb@n2\n",
                 "priv/shadow.cfg": "hash",
                 "storage.cfg": "dir: n1\n\tpath /n1\n\tpool n1\n\tnodes n2,n1\n",
                 "vzdump.cron": "vzdump --node n2 --storage n1\n",

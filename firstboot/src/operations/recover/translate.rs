@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::operations::rebuild::merge::{belongs_to_old_cluster, parse_guest_path};
 use crate::services::recovery::settings::{GATEWAY_RECORD, SiteSettings};
+use crate::state::catalog::{self, InRecovery};
 
 /// The beginnings of the paths at which the new cluster has its own keys.
 const OWN_KEYS: [&str; 7] = [
@@ -23,19 +24,6 @@ const OWN_KEYS: [&str; 7] = [
     "priv/authorized_keys",
     "priv/known_hosts",
     "priv/pve-root-ca.",
-];
-
-/// Those of our records in `priv/cias` that are about the site, and not about its nodes.
-const SITE_RECORDS: [&str; 9] = [
-    "api-users.json",
-    "backup-jobs.json",
-    "declared-storages.json",
-    "firewall-rules",
-    "gateway-archive.json",
-    "gateway-machine",
-    "mailed-expiries",
-    "no-takeover",
-    "storages.json",
 ];
 
 /// The files in a node's directory that its administrator writes.
@@ -111,14 +99,24 @@ pub(super) fn translate(
             }
             // A replication between the wrong nodes would overwrite the newer disk.
             ["nodes", ..] | ["replication.cfg"] => {}
-            ["ha", ..] | ["priv", "cias", "ha-resources", ..] => {
+            ["ha", ..] => {
                 files.ha.insert(path.clone(), text);
             }
-            // The versions of router.toml are useless without the gateway's key.
-            ["priv", "cias", "gateway", ..] if settings.has_secrets => {
-                files.cluster.insert(path.clone(), text);
-            }
-            ["priv", "cias", record, ..] if !SITE_RECORDS.contains(&record) => {}
+            ["priv", "cias", ..] => match catalog::find_in_pmxcfs(path).map(|it| it.recovery) {
+                None | Some(InRecovery::Lost | InRecovery::Saved) => {}
+                Some(InRecovery::WithSecrets) if !settings.has_secrets => {}
+                Some(InRecovery::Restored | InRecovery::WithSecrets) => {
+                    files.cluster.insert(path.clone(), text);
+                }
+                Some(InRecovery::WithHa) => {
+                    files.ha.insert(path.clone(), text);
+                }
+                Some(InRecovery::Renamed) => {
+                    files
+                        .cluster
+                        .insert(path.clone(), rename_ids(&text, settings, names));
+                }
+            },
             _ => {
                 files.cluster.insert(path.clone(), text);
             }
@@ -154,6 +152,30 @@ fn rename_nodes(text: &str, names: &BTreeMap<String, String>) -> String {
             is_in_value = true;
         } else if !word.is_empty() && piece.ends_with(char::is_whitespace) {
             is_in_value = false;
+        }
+    }
+    renamed
+}
+
+/// Replaces the nodes in lines such as `smart:sda@NODE`. A line about a node without a successor is
+/// left out, because another server may have that name now.
+fn rename_ids(text: &str, settings: &SiteSettings, names: &BTreeMap<String, String>) -> String {
+    const SEPARATORS: [char; 3] = [':', '@', '\n'];
+    let paths = settings.etc_pve.0.keys();
+    let old_nodes: BTreeSet<&str> = paths
+        .filter_map(|path| path.strip_prefix("nodes/")?.split('/').next())
+        .collect();
+    let is_gone = |word: &str| old_nodes.contains(word) && !names.contains_key(word);
+
+    let mut renamed = String::new();
+    for line in text.split_inclusive('\n') {
+        if line.split(SEPARATORS).any(is_gone) {
+            continue;
+        }
+        for piece in line.split_inclusive(SEPARATORS) {
+            let word = piece.trim_end_matches(SEPARATORS);
+            renamed.push_str(names.get(word).map_or(word, String::as_str));
+            renamed.push_str(&piece[word.len()..]);
         }
     }
     renamed

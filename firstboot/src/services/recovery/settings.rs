@@ -18,6 +18,8 @@ use cias_site::{Site, installed};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
+use crate::state::catalog::{self, InRecovery, Secrecy};
+
 /// The path of the [`RecoveryRecord`] below `/etc/pve`.
 const RECOVERY_RECORD: &str = "priv/cias/recovered.json";
 
@@ -27,14 +29,11 @@ pub(crate) const GATEWAY_RECORD: &str = "priv/cias/gateway-machine/record.json";
 /// How long a bundle waits for the real `/etc/pve`.
 const PMXCFS_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What a bundle has of the node that wrote it.
-const NODE_FILES: [&str; 6] = [
-    installed::SITE_FILE,
+/// What a bundle has of the node that wrote it, besides our own state files.
+const SYSTEM_FILES: [&str; 3] = [
     "/etc/cias-router/router.toml",
     "/etc/fstab",
     "/etc/network/interfaces",
-    "/var/lib/cias/disks.json",
-    "/var/lib/cias/journal.json",
 ];
 
 /// What a recovered cluster knows of its past.
@@ -118,7 +117,8 @@ impl SiteSettings {
         add_missing_creation_record(root, &mut etc_pve);
 
         let mut node_files = BTreeMap::new();
-        for path in NODE_FILES {
+        let own_files = catalog::local_paths(|file| file.recovery == InRecovery::Saved);
+        for path in own_files.iter().map(String::as_str).chain(SYSTEM_FILES) {
             if let Some(text) = files::read_editable(&root.path(path))? {
                 node_files.insert(path.to_owned(), text);
             }
@@ -197,32 +197,14 @@ impl SiteSettings {
 }
 
 fn is_secret(path: &str) -> bool {
-    const PLAIN_RECORDS: [&str; 6] = [
-        cias::APPLIED_STORAGES,
-        cias_platform::backup_jobs::GATEWAY_ARCHIVE,
-        cias::HA_RESOURCES_DIR,
-        cias::LEDGER_DIR,
-        cias::MOOSEFS_CREATED,
-        cias::NO_TAKEOVER_DIR,
-    ];
-    let absolute = pmxcfs::path(path);
-
-    let is_plain = PLAIN_RECORDS
-        .iter()
-        .any(|record| absolute.starts_with(record))
-        || [
-            RECOVERY_RECORD,
-            GATEWAY_RECORD,
-            "priv/cias/backup-jobs.json",
-        ]
-        .contains(&path)
-        || path.starts_with("priv/cias/gateway/versions/");
+    if let Some(file) = catalog::find_in_pmxcfs(path) {
+        return file.secrecy == Secrecy::Secret;
+    }
 
     // user.cfg may have the keys of second factors.
-    let is_private = path.split('/').any(|part| part == "priv")
+    path.split('/').any(|part| part == "priv")
         || path.rsplit('.').next() == Some("key")
-        || path == "user.cfg";
-    is_private && !is_plain
+        || path == "user.cfg"
 }
 
 #[derive(Serialize, Deserialize)]
