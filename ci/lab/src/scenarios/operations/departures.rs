@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 use cias_platform::Platform;
 
-use super::{assert_runs_on, start_guest, wait_for_guest_host};
+use super::{assert_runs_on, start_bound_guest, start_guest, state_files, wait_for_guest_host};
 use crate::node_shell::{define_guest_command, set_copies_command};
 use crate::rack::{NODE_NAMES, Rack, Traffic, reach_metadata_server};
 
@@ -233,11 +233,47 @@ pub(crate) fn remove_living(rack: &mut Rack) -> Result<()> {
 }
 
 pub(crate) fn maintenance(rack: &mut Rack) -> Result<()> {
+    bound_guest_is_off_for_the_maintenance(rack)?;
     node_is_off_in_maintenance(rack)?;
+    state_files::check(rack)?;
     cut_off_node_is_removed(rack)?;
     one_of_two_nodes_is_not_removed(rack)?;
     role_is_switched_by_hand(rack)?;
     removed_chunkserver_is_forgotten(rack)
+}
+
+/// The node loses power in its maintenance, while it coordinates another operation.
+fn bound_guest_is_off_for_the_maintenance(rack: &Rack) -> Result<()> {
+    let node = &rack.servers[2];
+    let stop = "cias maintenance on --stop-guests && qm status 105 | grep stopped";
+    let end = format!("cias maintenance off {}", NODE_NAMES[2]);
+    start_bound_guest(rack, 2, 105)?;
+    node.run_expecting("cias maintenance on --force", 5, &["--stop-guests"])?;
+
+    if rack.has_ha_manager() {
+        node.run("ha-manager add vm:105")?;
+        rack.wait_until_guest_protected(105)?;
+    }
+    rack.run_and_show(2, stop, &["guest 105 is off until"])?;
+    rack.run_and_show(1, &end, &["guest 105 runs again"])?;
+    assert_runs_on(rack, 105, 2)?;
+    if rack.has_ha_manager() {
+        node.run("ha-manager remove vm:105")?;
+    }
+
+    rack.run_and_show(2, stop, &["guest 105 is off until"])?;
+    node.run("setsid sh -c 'sleep 999 | cias rotate' </dev/null >/root/asks 2>&1 &")?;
+    rack.wait_on(2, "grep 'to go on' /root/asks")?;
+    rack.servers[1].run_expecting(&end, 6, &["`cias rotate` is running on"])?;
+    node.power_off()?;
+    rack.wait_on(1, "cias status | grep '2 of 3 voters'")?;
+    rack.wait_on(1, &format!("{end} | grep 'guest 105 starts again once'"))?;
+
+    node.power_on()?;
+    assert_runs_on(rack, 105, 2)?;
+    rack.wait_on(2, "[ ! -e /etc/pve/local/cias-stopped-guests.json ]")?;
+    node.run("qm stop 105 && rm /etc/pve/local/qemu-server/105.conf")?;
+    rack.wait_until_healthy(3)
 }
 
 fn node_is_off_in_maintenance(rack: &Rack) -> Result<()> {

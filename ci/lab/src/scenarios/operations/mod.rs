@@ -31,6 +31,7 @@ mod recovery;
 mod refusals;
 mod repair;
 mod restores;
+mod state_files;
 mod update;
 mod upgrade;
 mod watchers;
@@ -40,7 +41,7 @@ use anyhow::Result;
 use crate::base::ImageVariant;
 use crate::context::{Lab, Scenario};
 use crate::net::LabNetwork;
-use crate::node_shell::{create_guest_command, set_copies_command};
+use crate::node_shell::{create_guest_command, define_guest_command, set_copies_command};
 use crate::rack::Rack;
 
 /// A scenario that begins with a healthy cluster of so many nodes.
@@ -408,6 +409,17 @@ fn start_guest(rack: &Rack, index: usize, id: u32, storage: &str) -> Result<()> 
         id,
         storage,
         &format!("-journal /root/guest-{id}"),
+    ))?;
+    rack.wait_until_guest_known(id)?;
+    rack.sync_disks()
+}
+
+/// Starts a VM that has a USB device and so cannot move, and that no boot starts.
+fn start_bound_guest(rack: &Rack, index: usize, id: u32) -> Result<()> {
+    let options = format!("-journal /root/guest-{id}");
+    rack.servers[index].run(&define_guest_command(id, "a_mfs", &options))?;
+    rack.servers[index].run(&format!(
+        "sed -i 's/^onboot.*/usb0: host=1234:5678/' /etc/pve/local/qemu-server/{id}.conf && qm start {id}"
     ))?;
     rack.wait_until_guest_known(id)?;
     rack.sync_disks()

@@ -3,7 +3,7 @@
 set -euo pipefail
 mkdir -p /srv/apt/tree/{DEBIAN,etc}
 cd /srv/apt
-printf '%s\n' 'Package: lab-update' "Version: $1" 'Architecture: all' 'Maintainer: lab <lab@example.com>' \
+printf '%s\n' 'Package: pve-qemu-kvm' "Version: $1" 'Architecture: all' 'Maintainer: lab <lab@example.com>' \
     'Description: stand-in for the packages of Proxmox VE' >tree/DEBIAN/control
 echo "default of version $1" >tree/etc/lab-update.conf
 echo /etc/lab-update.conf >tree/DEBIAN/conffiles

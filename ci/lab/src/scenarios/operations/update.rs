@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use super::assert_runs_on;
+use super::{assert_runs_on, start_bound_guest, state_files};
 use crate::rack::{GuestDisks, GuestTraces, Guide, NODE_NAMES, Rack};
 use crate::wait;
 
@@ -15,11 +15,17 @@ const GUESTS: [(u32, usize); 3] = [(101, 0), (102, 1), (103, 2)];
 /// MooseFS may take minutes after each reboot to make its copies.
 const UPDATE_TIMEOUT: Duration = Duration::from_mins(25);
 
-const PREPARE_NODE: &str = "/root/repository 1 && dpkg -i /srv/apt/lab-update.deb \
-    && echo edited >/etc/lab-update.conf && /root/repository 2";
+/// This guest of the second server cannot move.
+const BOUND_GUEST: u32 = 104;
+
+/// The second server was installed from older media than the others.
+const OLD_VERSIONS: [&str; 3] = ["11.0", "10.1", "11.0"];
+
+const NEW_VERSION: &str = "11.1";
 
 pub(super) fn run(rack: &mut Rack) -> Result<()> {
     rack.slow_ha_manager_down()?;
+    rack.wait_until_healthy(3)?;
     for (id, index) in GUESTS {
         let server = &rack.servers[index];
         server.write_file(
@@ -27,19 +33,21 @@ pub(super) fn run(rack: &mut Rack) -> Result<()> {
             0o755,
             include_str!("update-repository.sh"),
         )?;
-        server.run(PREPARE_NODE)?;
+        server.run(&format!(
+            "/root/repository {} && dpkg -i /srv/apt/lab-update.deb \
+             && echo edited >/etc/lab-update.conf && /root/repository {NEW_VERSION}",
+            OLD_VERSIONS[index]
+        ))?;
         rack.create_guest(index, id, GuestDisks::Shared)?;
     }
     for (id, _) in GUESTS {
         rack.wait_until_guest_protected(id)?;
     }
-    rack.wait_until_healthy(3)?;
+    start_bound_guest(rack, 1, BOUND_GUEST)?;
     let traces = GuestTraces::default();
     let boots = rack.boot_counts();
 
-    let plan = ["installs lab-update 2", "guest 103 goes to"];
-    rack.run_and_show(0, "cias update --dry-run", &plan)?;
-    rack.wait_on_each(&has_version(1))?;
+    check_plans(rack)?;
     stop_at_broken_package(rack, &traces)?;
     resume_on_failed_node(rack, &traces)?;
 
@@ -48,9 +56,12 @@ pub(super) fn run(rack: &mut Rack) -> Result<()> {
     ensure!(found == wanted, "found {found:?} boots, wanted {wanted:?}");
     rack.wait_on_each(&format!(
         "{} && grep -x edited /etc/lab-update.conf",
-        has_version(2)
+        has_version(NEW_VERSION)
     ))?;
     rack.servers[2].run("[ $(cias update | grep -c 'is up to date') = 3 ]")?;
+    assert_runs_on(rack, BOUND_GUEST, 1)?;
+    rack.servers[1].run(&format!("qm stop {BOUND_GUEST}"))?;
+    state_files::check(rack)?;
     rack.wait_until_healthy(3)?;
     for (id, index) in GUESTS {
         assert_runs_on(rack, id, index)?;
@@ -65,20 +76,44 @@ pub(super) fn run(rack: &mut Rack) -> Result<()> {
     Ok(())
 }
 
-fn has_version(version: u32) -> String {
-    format!("dpkg -l lab-update | grep -E '^ii +lab-update +{version} '")
+fn check_plans(rack: &Rack) -> Result<()> {
+    // The second server would otherwise be the first choice, because it is not the Master.
+    rack.servers[2].run("echo 'machine: pc-q35-11.0' >>/etc/pve/local/qemu-server/103.conf")?;
+    let avoids_old_qemu = format!("guest 103 goes to {}", NODE_NAMES[0]);
+    rack.run_and_show(2, "cias maintenance on --dry-run", &[&avoids_old_qemu])?;
+
+    rack.servers[0].run_expecting("cias update --yes", 5, &["remove usb0", "--stop-guests"])?;
+    let dry_run = "cias update --stop-guests --dry-run";
+    let plan = [
+        "installs pve-qemu-kvm 11.1",
+        "guest 103 goes to",
+        "guest 104 is SHUT DOWN",
+    ];
+    rack.run_and_show(0, dry_run, &plan)?;
+    // A coordinator would otherwise come last.
+    rack.servers[1].run(&format!("{dry_run} | sed -n 1p | grep {}", NODE_NAMES[1]))?;
+
+    for (server, version) in rack.servers.iter().zip(OLD_VERSIONS) {
+        server.run(&has_version(version))?;
+    }
+    Ok(())
+}
+
+fn has_version(version: &str) -> String {
+    format!("dpkg -l pve-qemu-kvm | grep -E '^ii +pve-qemu-kvm +{version} '")
 }
 
 /// The first node fails, and the others are left alone.
 fn stop_at_broken_package(rack: &Rack, traces: &GuestTraces) -> Result<()> {
     let stopped = format!("the update has stopped at {}", NODE_NAMES[1]);
     rack.servers[1].run("touch /root/update-fails")?;
-    type_update(rack, traces, 0, 1, &stopped)?;
+    type_update(rack, traces, 0, "cias update --stop-guests", 1, &stopped)?;
+    rack.servers[1].run(&format!("qm status {BOUND_GUEST} | grep stopped"))?;
 
     rack.servers[1]
         .run("grep 'this package is broken' /var/log/cias/apt.log && rm /root/update-fails")?;
     for index in [0, 2] {
-        rack.servers[index].run(&has_version(1))?;
+        rack.servers[index].run(&has_version(OLD_VERSIONS[index]))?;
     }
     rack.servers[2].run_expecting("cias doctor --patient", 1, &[&stopped])?;
     rack.servers[2].run_expecting("cias status", 0, &[&stopped, "in maintenance"])?;
@@ -98,10 +133,20 @@ fn resume_on_failed_node(rack: &Rack, traces: &GuestTraces) -> Result<()> {
         })
     };
     rack.servers[2].run("touch /root/update-needs-no-reboot")?;
-    type_update(rack, traces, 1, 0, "finishes the update by itself")?;
+    type_update(
+        rack,
+        traces,
+        1,
+        "cias update",
+        0,
+        "finishes the update by itself",
+    )?;
 
     rack.note(&wait_for_log("is updated, and has rebooted")?);
-    rack.servers[0].run_expecting("cias update --yes", 6, &["an update is running on"])?;
+    for command in ["cias update --yes", "cias rotate --yes"] {
+        rack.servers[0].run_expecting(command, 6, &["an update is running on"])?;
+    }
+    assert_runs_on(rack, BOUND_GUEST, 1)?;
     rack.note(&wait_for_log("the update is finished")?);
     Ok(())
 }
@@ -111,11 +156,14 @@ fn type_update(
     rack: &Rack,
     traces: &GuestTraces,
     index: usize,
+    command: &str,
     code: i32,
     part: &str,
 ) -> Result<()> {
     let log = rack.directory().join(format!("{index}/update"));
-    let steps = Guide::open("update")?.step("cias update")?;
+    let steps = Guide::open("update")?
+        .step("cias update")?
+        .replacing("cias update", command);
     let mut command = rack.servers[index]
         .spawn(&steps.command(), File::create(&log)?)?
         .context("the server is off")?;
