@@ -6,6 +6,7 @@ pub(super) mod participant;
 mod plan;
 mod requests;
 mod rollout;
+mod safety;
 
 use anyhow::Result;
 use cias_platform::{Platform, apt};
@@ -98,7 +99,7 @@ fn roll_out(local_node: &LocalNode, record: UpdateRecord) -> Result<OperationRep
     match rollout.run() {
         Ok(RolloutEnd::Finished) => {
             UpdateRecord::remove(local_node.root)?;
-            let line = "the update is finished, and the cluster is healthy";
+            let line = "the update is finished, and the cluster works";
             log::info!("{line}");
             rollout.report.steps.push(line.to_owned());
         }

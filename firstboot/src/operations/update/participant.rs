@@ -10,6 +10,7 @@ use cias_platform::reboot;
 use nix::fcntl::Flock;
 use serde::{Deserialize, Serialize};
 
+use super::safety;
 use crate::cluster::peers::{self, ClusterPeer};
 use crate::diagnostics::doctor;
 use crate::operations::evacuate::EvacuationOptions;
@@ -24,10 +25,10 @@ use crate::state::engine;
 pub(crate) enum UpdateStep {
     /// Fails if the node is busy with a cluster-wide operation.
     CheckIdle,
-    /// Fails unless the doctor finds nothing. Only a node's own doctor reports on it while it is in
-    /// maintenance.
+    /// Fails if the doctor finds something that makes an update unsafe. Only a node's own doctor
+    /// reports on it while it is in maintenance.
     CheckNoFindings,
-    /// The same, and nothing may be pending, such as copies of chunks.
+    /// The same, and nothing of that kind may be pending, such as copies of chunks.
     CheckHealthy,
     /// Fails unless the cluster can spare the node. The reply says where its guests would go.
     PlanEvacuationWith(EvacuationOptions),
@@ -128,16 +129,15 @@ fn lock_in_maintenance(local_node: &LocalNode) -> Result<[Flock<File>; 2]> {
 
 fn check_health(local_node: &LocalNode, accepts_pending: bool) -> Result<()> {
     local_node.refresh_peers()?;
-    let mut diagnosis = doctor::diagnose(local_node.root, &local_node.site)?;
-    diagnosis
-        .findings
-        .retain(|finding| !["hook", "pve-versions"].contains(&finding.name()));
-    let obstacle = match (diagnosis.findings.first(), diagnosis.pending.first()) {
-        (Some(finding), _) => format!("{}: {}", finding.node, finding.message),
-        (None, Some(pending)) if !accepts_pending => pending.clone(),
-        _ => return Ok(()),
+    let diagnosis = doctor::diagnose(local_node.root, &local_node.site)?;
+    let mut problems = diagnosis.findings.iter().chain(&diagnosis.remarks);
+    let Some(obstacle) = problems.find(|it| safety::is_obstacle(it, accepts_pending)) else {
+        return Ok(());
     };
-    Err(ErrorClass::TryLater.error(format!("`cias doctor` reports: {obstacle}")))
+    Err(ErrorClass::TryLater.error(format!(
+        "`cias doctor` reports: {}: {}",
+        obstacle.node, obstacle.message
+    )))
 }
 
 fn evacuate(
