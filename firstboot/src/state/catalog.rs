@@ -106,6 +106,7 @@ static STATE_FILES: &[StateFile] = &[
     file(Node,      "agent.json",                  Plain,  Lost,        Carried, Deleted),
     file(Node,      "anew",                        Plain,  Lost,        Carried, Reset),
     file(Node,      "authorized_keys.before",      Plain,  Lost,        Carried, Kept),
+    file(Node,      "bond-links.json",             Plain,  Lost,        Carried, Kept),
     file(Node,      "cluster-heard",               Plain,  Lost,        Carried, Kept),
     file(Node,      "current.deb",                 Plain,  Lost,        Carried, Kept),
     file(Node,      "database-renewed",            Plain,  Lost,        Carried, Kept),
