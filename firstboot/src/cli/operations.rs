@@ -456,11 +456,11 @@ fn run_maintenance(root: &Sysroot, args: &MaintenanceArgs) -> Result<()> {
         (OnOff::Off, true) => site_maintenance::end(local_node),
     };
 
-    // Nothing may keep the administrator from turning failover on again.
-    let report = if matches!((args.state, args.site), (OnOff::Off, true)) {
-        run_operation(root, "cias maintenance", operation)?
-    } else {
+    // Work on a switch cannot wait for another operation. `on` locks by itself if it moves guests.
+    let report = if matches!((args.state, args.site), (OnOff::Off, false)) {
         run_cluster_operation(root, "cias maintenance", confirmation, operation)?
+    } else {
+        run_operation(root, "cias maintenance", operation)?
     };
     print_report(args.output, &report)
 }

@@ -10,6 +10,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use cias_host::outcome::ErrorClass;
 use cias_host::system::Sysroot;
+use cias_host::wait::Wait;
 use cias_host::{files, parallel, wait};
 use cias_platform::cluster::liveness;
 use cias_platform::cluster::members::Members;
@@ -31,6 +32,9 @@ const COORDINATOR_LOCK: &str = "/run/cias/update.lock";
 const STEP_LOCK: &str = "/run/cias/step.lock";
 
 const UPDATE: &str = "an update";
+
+/// Answering another node's question takes the locks for a moment.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
 
 const PMXCFS_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -64,8 +68,9 @@ pub(super) fn lock_for_update(local_node: &LocalNode) -> Result<Flock<File>> {
 
 /// Keeps new operations from beginning while this node serves a request. `None` if an earlier
 /// request does so already.
-pub(super) fn lock_step(root: &Sysroot) -> Option<Flock<File>> {
-    files::try_lock(&root.path(STEP_LOCK), String::new).ok()
+pub(super) fn lock_step(local_node: &LocalNode) -> Option<Flock<File>> {
+    let lock = lock_file(local_node, STEP_LOCK).ok()?;
+    Some(name_holder(lock, "a step of another operation"))
 }
 
 /// A sentence about the operation that runs on this node, if one does.
@@ -82,32 +87,49 @@ pub(super) fn require_idle(local_node: &LocalNode) -> Result<()> {
 }
 
 fn try_lock(local_node: &LocalNode) -> Result<Flock<File>> {
-    let root = local_node.root;
-    let name = &local_node.identity.name;
-    let busy = |operation: &str| {
-        format!("{operation} is running on {name}: {OPERATIONS_LOG} there shows how far it is")
-    };
-
-    let lock = files::try_lock(&root.path(COORDINATOR_LOCK), || {
-        let holder = root.read_trimmed(COORDINATOR_LOCK).unwrap_or_default();
-        busy(if holder.is_empty() { UPDATE } else { &holder })
-    })?;
-    files::try_lock(&root.path(STEP_LOCK), || {
-        busy("a step of another operation")
-    })?;
+    let lock = lock_file(local_node, COORDINATOR_LOCK)?;
+    lock_file(local_node, STEP_LOCK)?;
     Ok(lock)
 }
 
 fn lock_this_node(local_node: &LocalNode, operation: &str) -> Result<Flock<File>> {
-    let mut lock = try_lock(local_node)?;
+    Ok(name_holder(try_lock(local_node)?, operation))
+}
+
+fn lock_file(local_node: &LocalNode, file: &str) -> Result<Flock<File>> {
+    let path = local_node.root.path(file);
+    let attempt = || files::try_lock(&path, || describe_holder(local_node, file));
+    let lock =
+        Wait::fast(local_node.system.runner, LOCK_TIMEOUT).until_some(|| Ok(attempt().ok()))?;
+    lock.map_or_else(attempt, Ok)
+}
+
+#[expect(
+    clippy::disallowed_methods,
+    reason = "replacing the file would lose its lock"
+)]
+fn name_holder(mut lock: Flock<File>, operation: &str) -> Flock<File> {
+    let text = format!("{operation}\n{}", std::process::id());
     let written = lock
         .set_len(0)
-        .and_then(|()| lock.write_all(operation.as_bytes()));
+        .and_then(|()| lock.write_all(text.as_bytes()));
     // The name is only for messages, and a full /run must not prevent a repair.
     if let Err(error) = written {
-        log::warn!("writing {COORDINATOR_LOCK}: {error}");
+        log::warn!("other nodes will not learn the name of {operation}: {error}");
     }
-    Ok(lock)
+    lock
+}
+
+fn describe_holder(local_node: &LocalNode, file: &str) -> String {
+    let name = &local_node.identity.name;
+    let place = format!("is running on {name}: {OPERATIONS_LOG} there shows how far it is");
+    let text = local_node.root.read_trimmed(file).unwrap_or_default();
+    match text.split_once('\n') {
+        Some((operation, process)) => {
+            format!("{operation} {place}, and `kill {process}` interrupts it")
+        }
+        None => format!("{UPDATE} {place}"),
+    }
 }
 
 /// Fails if another node is busy. Returns an error for each reachable node that has not answered.
@@ -137,7 +159,8 @@ fn reachable_others(local_node: &LocalNode) -> Vec<ClusterPeer> {
     let members = read_pmxcfs(local_node.root, Members::read).unwrap_or_default();
     let mut others = peers::all_or_warn(local_node.root);
     others.retain(|ClusterPeer { name, .. }| {
-        let is_heard = view.as_ref().is_some_and(|view| view.is_reachable(name));
+        // Without the election daemon, any node may be alive.
+        let is_heard = view.as_ref().is_none_or(|view| view.is_reachable(name));
         *name != local_node.identity.name && (is_heard || members.is_online(name))
     });
     others

@@ -30,6 +30,7 @@ use crate::master::switch;
 use crate::services::backup::from_peer;
 use crate::services::moosefs::diskless::is_diskless;
 use crate::services::storage::schedule::BackupStorages;
+use crate::state::update::UpdateRecord;
 
 /// Where earlier releases record the migration of a running guest.
 const EARLIER_MIGRATION: &str = "/var/lib/cias/trip.json";
@@ -38,10 +39,32 @@ const GIGABIT_BYTES_PER_SECOND: u64 = 100_000_000;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct EvacuationOptions {
-    /// The administrator has consented that guests which cannot move are shut down.
-    pub(crate) stops_guests: bool,
+    pub(crate) consent: StopConsent,
     /// The plan is for a later turn of an update, by which no node has an older QEMU than this one.
     pub(crate) ignores_qemu: bool,
+}
+
+/// Which guests the administrator allows to be shut down if they cannot move.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum StopConsent {
+    #[default]
+    NoGuest,
+    /// Those that the plan of the unfinished update has named.
+    OfUpdate,
+    AnyGuest,
+}
+
+impl StopConsent {
+    fn covers(self, root: &Sysroot, id: u32) -> Result<bool> {
+        Ok(match self {
+            Self::NoGuest => false,
+            Self::OfUpdate => {
+                UpdateRecord::read(root)?.is_some_and(|it| it.stoppable_guests.contains(&id))
+            }
+            Self::AnyGuest => true,
+        })
+    }
 }
 
 /// The plan for moving everything off this node.
@@ -179,6 +202,10 @@ impl Evacuation {
         })
     }
 
+    pub(super) fn guests_to_stop(&self) -> BTreeSet<u32> {
+        self.guests.refusals.iter().map(|it| it.id).collect()
+    }
+
     /// Moves the guests one by one, and then the Master's role. Those that stay are shut down last.
     pub(crate) fn execute(&self, local_node: &LocalNode) -> Result<OperationReport> {
         let mut done = OperationReport::default();
@@ -192,7 +219,7 @@ impl Evacuation {
         }
         switch::release(local_node.root)?;
 
-        let staying = self.guests.refusals.iter().map(|it| it.id).collect();
+        let staying = self.guests_to_stop();
         let me = &local_node.identity.name;
         done.append(stopped_guests::stop(local_node.system, me, &staying)?);
         Ok(done)
@@ -253,14 +280,15 @@ fn problems_of_staying(
             continue;
         };
         let objection = objection_to_stopping(local_node, inventory, guest, shown)?;
+        let has_consent = options.consent.covers(local_node.root, id)?;
         match objection {
-            None if options.stops_guests => continue,
+            None if has_consent => continue,
             None => would_consent_help = true,
             Some(_) => {}
         }
 
         problems.extend(describe_refusal(refusal));
-        if let Some(why) = objection.filter(|_| options.stops_guests) {
+        if let Some(why) = objection.filter(|_| has_consent) {
             problems.push(format!("guest {id} is not shut down, because {why}"));
         }
     }

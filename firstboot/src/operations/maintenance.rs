@@ -8,11 +8,11 @@ use cias_platform::guests::config::GuestConfig;
 use cias_platform::guests::volume::Volume;
 use cias_platform::pmxcfs;
 
-use super::evacuate::{self, Evacuation, EvacuationOptions};
+use super::evacuate::{self, Evacuation, EvacuationOptions, StopConsent};
 use super::local_node::{Confirmation, LocalNode, confirm};
 use super::report::OperationReport;
 use super::request::{self, PlannedMigration};
-use super::{last_copies, moving, stopped_guests, user_storage};
+use super::{coordinator, last_copies, moving, stopped_guests, user_storage};
 use crate::cluster::peers::{self, ClusterPeer};
 use crate::master::guests::ha_manager;
 use crate::services::moosefs::conf::DRAIN_MARKER;
@@ -72,8 +72,17 @@ pub(crate) fn begin(
 
     let mut done = OperationReport::default();
     if name == local_node.identity.name {
+        // Merely marking another node, which may have failed, waits for no operation.
+        let _cluster_lock = match confirmation {
+            Confirmation::DryRun => None,
+            _ => Some(coordinator::lock(local_node, "`cias maintenance`")?),
+        };
         let options = EvacuationOptions {
-            stops_guests,
+            consent: if stops_guests {
+                StopConsent::AnyGuest
+            } else {
+                StopConsent::NoGuest
+            },
             ignores_qemu: false,
         };
         done = evacuate_this_node(local_node, is_forced, options, confirmation)?;
@@ -184,12 +193,10 @@ pub(crate) fn end(
         ha_manager::end_maintenance(local_node.system, &name, is_reachable)?;
     }
 
-    let stopped = stopped_guests::of_node(root, &name)?;
-    if is_dry_run || !is_reachable {
-        let line = |id| format!("guest {id} starts again once {name} is back in service");
-        done.steps.extend(stopped.iter().map(line));
-    } else if !stopped.is_empty() {
-        done.append(local_node.request(&peers::find(root, &name)?, request::StartStoppedGuests)?);
+    // A failure here must not keep the other guests from coming back.
+    match start_stopped_guests(local_node, &name, is_reachable && !is_dry_run) {
+        Ok(started) => done.append(started),
+        Err(error) => done.follow_ups.push(format!("{error:#}")),
     }
 
     let migrations: Vec<PlannedMigration> = root.try_read_json(&file)?.unwrap_or_default();
@@ -233,6 +240,23 @@ pub(crate) fn end(
     }
     done.steps.push(format!("{name} is not in maintenance"));
     Ok(done)
+}
+
+/// Unless the node `name` is to start them `at_once`, only says which guests wait.
+fn start_stopped_guests(
+    local_node: &LocalNode,
+    name: &str,
+    at_once: bool,
+) -> Result<OperationReport> {
+    let stopped = stopped_guests::of_node(local_node.root, name)?;
+    if at_once && !stopped.is_empty() {
+        return local_node.request(
+            &peers::find(local_node.root, name)?,
+            request::StartStoppedGuests,
+        );
+    }
+    let line = |id| format!("guest {id} starts again once {name} is back in service");
+    Ok(OperationReport::from_steps(stopped.iter().map(line)))
 }
 
 /// Returns a line for the report.

@@ -14,6 +14,7 @@ use cias_platform::guests::GuestKind;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use super::evacuate::EvacuationOptions;
 use super::recover::participant::{NodeSurvey, RecoveryStep};
 use super::report::OperationReport;
 use super::update::participant::{BootState, UpdateStep};
@@ -150,6 +151,7 @@ requests! {
     // `cias update`
     /// Fetch the package lists, and say what apt would do.
     "list-updates" => ListUpdates -> Vec<PackageChange>;
+    "guests-to-stop" => ListGuestsToStop(options: EvacuationOptions) -> BTreeSet<u32>;
     "boot-state" => GetBootState -> BootState;
     "update" => Update(step: UpdateStep) -> OperationReport;
 

@@ -10,6 +10,7 @@ use cias_platform::command;
 use cias_site::installed;
 use serde_json::Value;
 
+use super::evacuate::Evacuation;
 use super::local_node::{Confirmation, LocalNode, OPERATIONS_LOG};
 use super::repair::participant as repair;
 use super::request::{self, AnyRequest, Request};
@@ -67,7 +68,7 @@ pub(crate) fn serve_request(root: &Sysroot) -> Result<()> {
         run_operation(root, "cias obey", |local_node| {
             let _lock = request
                 .excludes_operations()
-                .then(|| coordinator::lock_step(root));
+                .then(|| coordinator::lock_step(local_node));
             handle_request(local_node, request)
         })
     })
@@ -153,6 +154,8 @@ fn handle_request(local_node: &LocalNode, request: AnyRequest) -> Result<Value> 
         StageChunk(recipe) => repair::stage(local_node, &recipe),
         ExchangeChunks(exchange) => repair::exchange(local_node, &exchange),
         ListUpdates => update::list_updates(local_node),
+        ListGuestsToStop(options) => Evacuation::plan_with(local_node, false, None, options)
+            .map(|evacuation| evacuation.guests_to_stop()),
         GetBootState => update::boot_state(local_node),
         Update(step) => update::execute(local_node, step),
         GetVersions => Ok(upgrade::versions(local_node)),

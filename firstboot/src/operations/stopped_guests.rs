@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use cias_host::files;
 use cias_host::system::{Sysroot, System};
 use cias_platform::cluster::{durability, liveness};
@@ -122,6 +122,7 @@ pub(crate) fn start_overdue(root: &Sysroot) -> Result<()> {
     }
 
     let _lock = lock(root)?;
+    forget_running(root, me)?;
     let ids = overdue(root, me)?;
     if ids.is_empty() {
         return Ok(());
@@ -147,6 +148,31 @@ pub(crate) fn start_overdue(root: &Sysroot) -> Result<()> {
         notify::send_event(&system, &site, event);
     }
     Ok(())
+}
+
+/// A guest that a boot or its owner has started needs nothing more, even if it is stopped later. An
+/// HA resource stays recorded, because its shutdown may still be queued.
+fn forget_running(root: &Sysroot, me: &str) -> Result<()> {
+    let mut record = StoppedGuests::read(root, me)?;
+    let managed = ha::ha_manager_guests(root)?;
+    for local::LocalGuest { id, kind, .. } in local::local_guests(root)? {
+        if record.guests.contains_key(&id)
+            && !managed.contains(&id)
+            && !has_task(root, &GuestConfig::read(root, &kind.config_file(me, id))?)
+            && local::guests_with_processes(root, kind).contains(&id)
+        {
+            record.guests.remove(&id);
+            record.write(root, me)?;
+        }
+    }
+    Ok(())
+}
+
+/// Whether a guest is being shut down, moved or backed up. Its process may end with that task.
+fn has_task(root: &Sysroot, guest: &GuestConfig) -> bool {
+    let is_vzdump_running =
+        || files::try_lock(&root.path(local::VZDUMP_LOCK_FILE), String::new).is_err();
+    local::is_being_moved(root, guest.id) || (guest.lock == "backup" && is_vzdump_running())
 }
 
 fn overdue(root: &Sysroot, me: &str) -> Result<BTreeSet<u32>> {
@@ -179,12 +205,11 @@ fn start_each(
     for (id, macs) in due {
         match start_one(system, me, id, &macs) {
             Ok(StartOutcome::Runs) => done.steps.push(format!("guest {id} runs again")),
-            Ok(StartOutcome::Gone) => done.steps.push(format!(
-                "guest {id} was moved, replaced or destroyed meanwhile, and is not started"
-            )),
-            Ok(StartOutcome::Locked) => {
-                done.steps
-                    .push(format!("guest {id} starts once it is no longer locked"));
+            Ok(StartOutcome::Gone) => done.steps.push(format!("guest {id} no longer exists")),
+            Ok(StartOutcome::Busy) => {
+                done.steps.push(format!(
+                    "guest {id} starts once its backup or other task has ended"
+                ));
                 continue;
             }
             Err(error) => {
@@ -204,25 +229,25 @@ fn start_each(
 enum StartOutcome {
     Runs,
     Gone,
-    Locked,
+    Busy,
 }
 
 fn start_one(system: &System, me: &str, id: u32, macs: &BTreeSet<String>) -> Result<StartOutcome> {
     let root = &system.root;
-    let Some((_, kind)) = config::find_guest(root, id)?.filter(|(owner, _)| owner == me) else {
+    let Some((owner, kind)) = config::find_guest(root, id)? else {
         return Ok(StartOutcome::Gone);
     };
+    ensure!(
+        owner == me,
+        "it has moved to {owner}: start it there if it should run"
+    );
     let guest = GuestConfig::read(root, &kind.config_file(me, id))?;
-    if !macs.is_empty() && guest.macs.is_disjoint(macs) {
-        return Ok(StartOutcome::Gone);
-    }
-    // During its backup a stopped VM has a process, which ends with that backup.
-    if !guest.lock.is_empty() {
-        return Ok(StartOutcome::Locked);
-    }
-    // The shutdown of a command that was killed may still be under way.
-    if local::is_being_stopped(root, id) {
-        return Ok(StartOutcome::Locked);
+    ensure!(
+        macs.is_empty() || !guest.macs.is_disjoint(macs),
+        "it has other NICs, and may be another guest: start it if it should run"
+    );
+    if has_task(root, &guest) {
+        return Ok(StartOutcome::Busy);
     }
 
     log::info!("guest {id} starts again after the maintenance");

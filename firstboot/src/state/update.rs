@@ -1,5 +1,6 @@
 //! The record of an unfinished `cias update`. It is on pmxcfs, so that any node can resume it.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Result, anyhow};
@@ -25,9 +26,12 @@ pub(crate) struct UpdateRecord {
     pub(crate) boot_before: Option<String>,
     /// The nodes that follow, in this order.
     pub(crate) remaining: Vec<String>,
-    /// The administrator has given `--stop-guests`.
+    /// The guests that a confirmed plan with `--stop-guests` was to shut down.
     #[serde(default)]
-    pub(crate) stops_guests: bool,
+    pub(crate) stoppable_guests: BTreeSet<u32>,
+    /// The ids of the problems that the cluster had when the command was typed.
+    #[serde(default)]
+    pub(crate) known_problems: BTreeSet<String>,
     pub(crate) failure: Option<String>,
     /// Unix time.
     pub(crate) saved_at: u64,
@@ -77,7 +81,7 @@ impl UpdateRecord {
     }
 
     fn is_stalled(&self) -> bool {
-        clock::unix_now().saturating_sub(self.saved_at) > STALL_TIME.as_secs()
+        clock::unix_now().abs_diff(self.saved_at) > STALL_TIME.as_secs()
     }
 
     /// Whether the coordinator has vanished during the turn of `node`. After a failure, by contrast,

@@ -97,7 +97,7 @@ pub(crate) fn shut_down(system: &System, kind: GuestKind, id: u32) -> Result<()>
     })
 }
 
-/// Starts a guest of this node. ha-manager may choose another node for it.
+/// Starts a guest of this node.
 pub(crate) fn start(system: &System, own_name: &str, kind: GuestKind, id: u32) -> Result<()> {
     let local_config = kind.config_file(own_name, id);
     let runs = || Ok(has_process(system, kind, id) || !system.root.try_exists(&local_config)?);
@@ -106,7 +106,12 @@ pub(crate) fn start(system: &System, own_name: &str, kind: GuestKind, id: u32) -
         &commands::start(kind, id),
         &format!("start guest {id}"),
         runs,
-    )
+    )?;
+    ensure!(
+        has_process(system, kind, id),
+        "ha-manager has taken it to another node: see that it runs there"
+    );
+    Ok(())
 }
 
 fn has_process(system: &System, kind: GuestKind, id: u32) -> bool {

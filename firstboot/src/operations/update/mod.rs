@@ -11,7 +11,6 @@ mod safety;
 use anyhow::Result;
 use cias_platform::{Platform, apt};
 
-use self::participant::UpdateStep;
 use self::rollout::{Rollout, RolloutEnd, UpdatedCluster};
 use super::local_node::{Confirmation, LocalNode, OPERATIONS_LOG, confirm, refused};
 use super::report::OperationReport;
@@ -34,26 +33,21 @@ pub(crate) fn run(
     let _lock = coordinator::lock_for_update(local_node)?;
 
     let earlier = UpdateRecord::read(root)?;
-    let unfinished = earlier.as_ref().and_then(|it| it.current.as_deref());
-    // The consent was given for the whole update.
-    let stops_guests = stops_guests || earlier.as_ref().is_some_and(|it| it.stops_guests);
-    let (record, mut plan) = plan::make(
-        local_node,
-        local_node.refresh_peers()?,
-        unfinished,
-        stops_guests,
-    )?;
-    if earlier.is_none() {
-        if record.remaining.is_empty() {
-            return Ok(plan);
+    let (mut record, mut plan) = plan::make(local_node, earlier.as_ref(), stops_guests)?;
+    if earlier.is_none() && record.remaining.is_empty() {
+        return Ok(plan);
+    }
+
+    let problems = participant::find_problems(local_node)?;
+    record.known_problems = problems.iter().map(|it| it.id.clone()).collect();
+    if earlier.is_none()
+        && let Err(finding) = participant::require_safe(&problems, &record, true)
+    {
+        let obstacle = format!("only a healthy cluster is updated, and {finding:#}");
+        if confirmation != Confirmation::DryRun {
+            return Err(refused(obstacle));
         }
-        if let Err(finding) = participant::execute(local_node, UpdateStep::CheckNoFindings) {
-            let obstacle = format!("only a healthy cluster is updated, and {finding:#}");
-            if confirmation != Confirmation::DryRun {
-                return Err(refused(obstacle));
-            }
-            plan.follow_ups.push(obstacle);
-        }
+        plan.follow_ups.push(obstacle);
     }
     if !confirm(confirmation, &plan, "yes")? {
         return Ok(plan);

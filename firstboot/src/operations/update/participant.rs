@@ -7,6 +7,7 @@ use cias_host::outcome::ErrorClass;
 use cias_platform::apt::{self, PackageChange};
 use cias_platform::cluster::{conf, qdevice};
 use cias_platform::reboot;
+use cias_status_page::promises::Problem;
 use nix::fcntl::Flock;
 use serde::{Deserialize, Serialize};
 
@@ -19,6 +20,7 @@ use crate::operations::report::OperationReport;
 use crate::operations::{coordinator, maintenance};
 use crate::services::hooks;
 use crate::state::engine;
+use crate::state::update::UpdateRecord;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -129,9 +131,24 @@ fn lock_in_maintenance(local_node: &LocalNode) -> Result<[Flock<File>; 2]> {
 
 fn check_health(local_node: &LocalNode, accepts_pending: bool) -> Result<()> {
     local_node.refresh_peers()?;
+    let record = UpdateRecord::read(local_node.root)?.unwrap_or_default();
+    require_safe(&find_problems(local_node)?, &record, accepts_pending)
+}
+
+/// All that the doctor reports, pending problems included.
+pub(super) fn find_problems(local_node: &LocalNode) -> Result<Vec<Problem>> {
     let diagnosis = doctor::diagnose(local_node.root, &local_node.site)?;
-    let mut problems = diagnosis.findings.iter().chain(&diagnosis.remarks);
-    let Some(obstacle) = problems.find(|it| safety::is_obstacle(it, accepts_pending)) else {
+    Ok([diagnosis.findings, diagnosis.remarks].concat())
+}
+
+pub(super) fn require_safe(
+    problems: &[Problem],
+    record: &UpdateRecord,
+    accepts_pending: bool,
+) -> Result<()> {
+    let is_obstacle =
+        |it: &&Problem| safety::is_obstacle(it, &record.known_problems, accepts_pending);
+    let Some(obstacle) = problems.iter().find(is_obstacle) else {
         return Ok(());
     };
     Err(ErrorClass::TryLater.error(format!(

@@ -1,6 +1,7 @@
 //! Finds out which nodes need an update, and what that means for their guests.
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 
 use anyhow::Result;
 use cias_platform::apt::PackageChange;
@@ -8,7 +9,7 @@ use cias_platform::apt::PackageChange;
 use super::participant::{UpdateStep, require_in_service};
 use super::rollout::UpdatedCluster;
 use crate::cluster::peers::ClusterPeer;
-use crate::operations::evacuate::EvacuationOptions;
+use crate::operations::evacuate::{EvacuationOptions, StopConsent};
 use crate::operations::local_node::LocalNode;
 use crate::operations::qemu::{self, QemuVersion};
 use crate::operations::report::OperationReport;
@@ -43,15 +44,16 @@ impl SurveyedNode {
     }
 }
 
-/// The record with which the update begins, and the plan as it is shown. `members` has the Master
-/// last. An earlier update has left the node `unfinished` in maintenance.
+/// The record with which the update begins or goes on after an `earlier` run, and the plan as it is
+/// shown.
 pub(super) fn make(
     local_node: &LocalNode,
-    members: Vec<ClusterPeer>,
-    unfinished: Option<&str>,
+    earlier: Option<&UpdateRecord>,
     stops_guests: bool,
 ) -> Result<(UpdateRecord, OperationReport)> {
     let me = &local_node.identity.name;
+    let unfinished = earlier.and_then(|it| it.current.as_deref());
+    let members = local_node.refresh_peers()?;
     require_in_service(&members, unfinished)?;
     let mut nodes = Vec::new();
     for peer in members {
@@ -72,12 +74,28 @@ pub(super) fn make(
 
     let mut record = UpdateRecord {
         coordinator: me.clone(),
-        stops_guests,
+        stoppable_guests: earlier
+            .map(|it| it.stoppable_guests.clone())
+            .unwrap_or_default(),
         ..UpdateRecord::default()
     };
     let mut plan = OperationReport::default();
     for SurveyedNode { peer, mut work, .. } in nodes {
         let name = &peer.name;
+        let options = EvacuationOptions {
+            consent: if stops_guests {
+                StopConsent::AnyGuest
+            } else {
+                StopConsent::OfUpdate
+            },
+            ignores_qemu: !record.remaining.is_empty(),
+        };
+        if stops_guests && (peer.in_maintenance || !work.is_empty()) {
+            record
+                .stoppable_guests
+                .extend(guests_to_stop(local_node, &peer, options));
+        }
+
         if peer.in_maintenance {
             record.current = Some(name.clone());
             work.push("leaves the maintenance of the unfinished update".to_owned());
@@ -87,10 +105,7 @@ pub(super) fn make(
             record.remaining.push(name.clone());
             // Where guests can go is not known while a node is out of service.
             if record.current.is_none() {
-                let step = UpdateStep::PlanEvacuationWith(EvacuationOptions {
-                    stops_guests,
-                    ignores_qemu: record.remaining.len() > 1,
-                });
+                let step = UpdateStep::PlanEvacuationWith(options);
                 let moves = local_node.execute(name, step)?.steps;
                 plan.steps.push(format!("{name} goes into maintenance"));
                 plan.steps.extend(moves);
@@ -99,11 +114,30 @@ pub(super) fn make(
         plan.steps
             .extend(work.iter().map(|line| format!("{name} {line}")));
     }
-    if stops_guests && (record.current.is_some() || !record.remaining.is_empty()) {
-        let line = "any guest that cannot move is SHUT DOWN for its node's turn";
-        plan.steps.push(line.to_owned());
+    for id in &record.stoppable_guests {
+        plan.steps.push(format!(
+            "guest {id} is OFF during its node's turn, unless it can move by then"
+        ));
+    }
+    if record.remaining.contains(me) && record.remaining.last() != Some(me) {
+        plan.steps.push(format!(
+            "if {me} reboots, this command ends before the other nodes are updated, and {me} goes on by itself"
+        ));
     }
     Ok((record, plan))
+}
+
+/// A node that cannot tell gets no consent, and so refuses if one of its guests cannot move.
+fn guests_to_stop(
+    local_node: &LocalNode,
+    peer: &ClusterPeer,
+    options: EvacuationOptions,
+) -> BTreeSet<u32> {
+    let reply = local_node.request(peer, request::ListGuestsToStop(options));
+    reply.unwrap_or_else(|error| {
+        log::warn!("no further guest of {} is shut down: {error:#}", peer.name);
+        BTreeSet::new()
+    })
 }
 
 fn describe_changes(changes: &[PackageChange]) -> Vec<String> {

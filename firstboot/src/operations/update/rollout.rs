@@ -6,9 +6,14 @@ mod tests;
 use anyhow::{Result, bail, ensure};
 
 use super::participant::{BootState, UpdateStep};
-use crate::operations::evacuate::EvacuationOptions;
+use crate::operations::evacuate::{EvacuationOptions, StopConsent};
 use crate::operations::report::OperationReport;
 use crate::state::update::UpdateRecord;
+
+const EVACUATION: EvacuationOptions = EvacuationOptions {
+    consent: StopConsent::OfUpdate,
+    ignores_qemu: false,
+};
 
 pub(super) trait UpdatedCluster {
     fn save(&self, record: &UpdateRecord) -> Result<()>;
@@ -59,23 +64,16 @@ impl Rollout<'_> {
             if let Some(next) = self.record.remaining.first() {
                 log::info!("{next} downloads its packages");
                 self.execute(next, UpdateStep::Download)?;
-                self.wait_until_passed(next, UpdateStep::PlanEvacuationWith(self.options()))?;
+                self.wait_until_passed(next, UpdateStep::PlanEvacuationWith(EVACUATION))?;
                 self.record.current = Some(self.record.remaining.remove(0));
             }
         }
         Ok(self.record.current.clone())
     }
 
-    fn options(&self) -> EvacuationOptions {
-        EvacuationOptions {
-            stops_guests: self.record.stops_guests,
-            ignores_qemu: false,
-        }
-    }
-
     fn install(&self, node: &str) -> Result<()> {
         log::info!("{node} goes into maintenance");
-        self.execute(node, UpdateStep::EvacuateWith(self.options()))?;
+        self.execute(node, UpdateStep::EvacuateWith(EVACUATION))?;
         log::info!("{node} installs its packages");
         self.execute(node, UpdateStep::Install)?;
         Ok(())
@@ -89,7 +87,7 @@ impl Rollout<'_> {
 
         // During the installation another node may have failed, or a guest been started on this one.
         self.wait_until_passed(node, UpdateStep::CheckNoFindings)?;
-        self.execute(node, UpdateStep::EvacuateWith(self.options()))?;
+        self.execute(node, UpdateStep::EvacuateWith(EVACUATION))?;
 
         log::info!("{node} reboots, because {reason}");
         self.record.boot_before = Some(state.boot_id);

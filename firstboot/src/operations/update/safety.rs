@@ -1,77 +1,91 @@
-//! Decides which problems make it unsafe to take a node out of service. All others, such as a worn
-//! disk or a missed backup, are no worse during an update.
+//! Decides which problems hold an update up, by [`Problem::name`]. Any that is not listed here does,
+//! and so does a probe without a result, which reports under its own name.
+
+use std::collections::BTreeSet;
 
 use cias_status_page::promises::{Problem, PromiseState};
 
-/// By [`Problem::name`].
-const UNSAFE: &[&str] = &[
-    // A node is away or unfinished, or nothing is known of it.
-    "unreachable",
-    "silent",
-    "slow",
-    "collector",
-    "members",
-    "setup",
-    "half-joined",
-    "rebuilding",
-    "recovery",
-    // The cluster may not keep its quorum or its Master.
-    "no-quorum",
-    "no-master",
-    "no-vote",
-    "votes",
-    "qdevice",
-    "witness",
-    "two-histories",
-    "pmxcfs-down",
-    "pmxcfs-behind",
-    "cluster-conf",
-    "cluster-key",
-    "outdated-conf",
-    // A node may not come back from its reboot, or the last packages have broken it.
-    "stranger",
-    "host-name",
-    "firewall",
-    "lan",
-    "network",
-    "service",
-    "packages",
-    // Guests cannot migrate safely.
-    "runs-twice",
-    "frozen",
-    "site-maintenance",
-    "ha-disarmed",
-    "ha-stopped",
-    "migration-network",
-    // The storage does not work, or may not work without one node.
-    "write",
-    "waits",
-    "hangs",
-    "disk",
-    "disk-full",
-    "chunkserver",
-    "chunks",
-    "missing-chunks",
-    "rival-chunks",
-    "copies",
-    "one-copy",
-    "metadata-server",
-    "metalogger",
+/// These are no worse while a node is out of service.
+const HARMLESS: &[&str] = &[
+    // Wear, speed and spare links.
+    "worn",
+    "temperature",
+    "smart-unreadable",
+    "slow-disk",
+    "slow-disks",
+    "packet-loss",
+    "link",
+    "bond-links",
+    "corosync-link",
+    "bond-mode",
+    "mixed-bond",
+    // The plan judges by itself where guests can go.
+    "survival",
+    "failover",
+    "memory",
+    "lock",
+    "set-aside",
+    "vlan",
+    // Backups, certificates and alerts.
+    "backup",
+    "backups",
+    "backup-storage",
+    "backup-storages",
+    "site-backup-storages",
+    "bundle",
+    "cron",
+    "certificate",
+    "certificates",
+    "site-certificates",
+    "alarms",
+    "mail",
+    "webhook",
+    "gateway-login",
+    // Settings, and what a reboot or the update itself repairs.
+    "stopped",
+    "stopped-services",
+    "barriers",
+    "disk-driver",
+    "drive-cache",
+    "diskless",
+    "noexec",
+    "open-storage",
+    "open-mount",
+    "old-mount",
+    "moosefs-version",
+    "site-file",
+    "hook",
+    "release",
+    "pve-versions",
+    "update",
+    "maintenance",
 ];
 
-/// Space that is running short is harmless, but not a file system that is full or a disk that is dying.
-const UNSAFE_IF_FAILED: [&str; 4] = ["space", "moosefs", "thin-pool", "smart"];
+/// Space that is running short is harmless, unlike a file system that is full or unreadable.
+const HARMLESS_AS_WARNING: [&str; 5] = [
+    "space",
+    "data-space",
+    "thin-pool",
+    "moosefs",
+    "moosefs-reserve",
+];
 
-/// Whether an update has to wait for the end of `problem`.
-pub(super) fn is_obstacle(problem: &Problem, accepts_pending: bool) -> bool {
+/// If one of these appears during the update, the new packages may be the cause.
+const HARMLESS_IF_KNOWN: [&str; 4] = ["crashed", "ha-error", "restart", "gateway"];
+
+/// Whether an update has to wait for the end of `problem`. It began with the `known` ids.
+pub(super) fn is_obstacle(
+    problem: &Problem,
+    known: &BTreeSet<String>,
+    accepts_pending: bool,
+) -> bool {
     let name = problem.name();
     match problem.state {
         PromiseState::Unused | PromiseState::Ok | PromiseState::Acknowledged => false,
         PromiseState::Pending if accepts_pending => false,
-        PromiseState::Pending | PromiseState::Unknown | PromiseState::Warning => {
-            UNSAFE.contains(&name)
-        }
-        PromiseState::Failed => UNSAFE.contains(&name) || UNSAFE_IF_FAILED.contains(&name),
+        PromiseState::Warning if HARMLESS_AS_WARNING.contains(&name) => false,
+        _ if HARMLESS_IF_KNOWN.contains(&name) => !known.contains(&problem.id),
+        _ => !HARMLESS.contains(&name),
     }
 }
 
@@ -85,6 +99,7 @@ mod tests {
     #[test]
     fn only_what_endangers_the_cluster_holds_an_update_up() {
         use PromiseState::{Acknowledged, Failed, Pending, Unknown, Warning};
+        let known = ["crashed:101@a", "copies"].map(String::from).into();
         // The results are for the start of a node's turn, and for the time during it.
         for (id, state, wanted) in [
             ("worn:nvme0n1@a", Warning, [false, false]),
@@ -94,12 +109,17 @@ mod tests {
             ("space:/@a", Warning, [false, false]),
             ("space:/@a", Failed, [true, true]),
             ("unreachable:b", Failed, [true, true]),
+            ("crashed:101@a", Warning, [false, false]),
+            ("crashed:102@a", Warning, [true, true]),
+            ("of-a-later-release", Warning, [true, true]),
+            ("space@a", Unknown, [true, true]),
             ("write@a", Unknown, [true, true]),
             ("copies", Pending, [true, false]),
             ("witness", Acknowledged, [false, false]),
         ] {
             let problem = Problem::new(state, id, "");
-            let found = [false, true].map(|accepts_pending| is_obstacle(&problem, accepts_pending));
+            let found =
+                [false, true].map(|accepts_pending| is_obstacle(&problem, &known, accepts_pending));
             assert_eq!(found, wanted, "{id}: {state:?}");
         }
     }
@@ -109,7 +129,11 @@ mod tests {
         let mut sources = product_sources();
         sources.retain(|file| file.path.contains("status"));
         let is_written = |text: String| sources.iter().any(|file| file.text.contains(&text));
-        for name in UNSAFE.iter().chain(&UNSAFE_IF_FAILED) {
+        for name in HARMLESS
+            .iter()
+            .chain(&HARMLESS_AS_WARNING)
+            .chain(&HARMLESS_IF_KNOWN)
+        {
             let is_kind = serde_json::from_value::<FindingKind>((*name).into()).is_ok();
             let is_id = is_written(format!("\"{name}\"")) || is_written(format!("\"{name}:"));
             assert!(is_kind || is_id, "{name}");

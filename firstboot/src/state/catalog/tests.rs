@@ -17,6 +17,7 @@ fn paths_in(source: &str) -> Vec<String> {
         ("\"/etc/pve/priv/cias/", Cluster.path("") + "/"),
         ("\"priv/cias/", Cluster.path("") + "/"),
         ("node_file(node, \"cias", published.clone()),
+        ("nodes/{node}/cias", published.clone()),
         ("format!(\"{}/cias", published),
     ];
 

@@ -24,7 +24,6 @@ fn no_operation_begins_while_another_node_runs_one_unless_that_node_has_died() {
         "disk remove /data/disk1 --yes",
         "leave --yes",
         "maintenance on",
-        "maintenance on --site",
         "maintenance off",
         "rebuild --yes",
         "recover --yes",
@@ -39,10 +38,11 @@ fn no_operation_begins_while_another_node_runs_one_unless_that_node_has_died() {
         assert_prints(&node, words, 6, &["`cias rotate` is running on b"]);
     }
     assert_eq!(pve_snapshot(&node), before);
-    assert_prints(&node, "maintenance on b --dry-run", 0, &[]);
+    assert_prints(&node, "maintenance off --dry-run", 0, &[]);
+    assert_prints(&node, "maintenance on b", 0, &[]);
 
     set_peers(&node, &[Died]);
-    assert_prints(&node, "maintenance on b", 0, &["b is in maintenance"]);
+    assert_prints(&node, "maintenance off b", 0, &["b is not in maintenance"]);
 }
 
 #[test]
@@ -63,7 +63,12 @@ fn a_coordinator_is_named_to_both_releases_until_it_is_killed() {
     other.put("refusal", refusal);
     let older = "case $(/bin/dd bs=4096 count=1 status=none) in *check-idle*) /bin/cat $ROOT/refusal ;; *) exit 2 ;; esac";
     other.stub("ssh", Some(older));
-    assert_prints(&other, "maintenance on b", 6, &[busy]);
+    assert_prints(
+        &other,
+        "maintenance off b",
+        6,
+        &[busy, &format!("`kill {}`", child.id())],
+    );
 
     child.kill().unwrap();
     child.wait().unwrap();
@@ -79,7 +84,7 @@ fn a_node_that_is_broken_or_too_old_to_answer_holds_nothing_up() {
     node.stub("ssh", Some("exit 255"));
     assert_prints(
         &node,
-        "maintenance on b",
+        "maintenance off b",
         0,
         &["unknown whether an operation runs on b"],
     );

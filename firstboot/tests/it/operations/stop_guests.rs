@@ -50,10 +50,12 @@ fn the_end_starts_only_the_same_guests_and_remembers_those_that_do_not_run_yet()
     }
     let guests = json!({"101": [mac], "102": [mac], "103": [], "104": [], "105": []});
     node.put(RECORD, json!({ "guests": guests }).to_string());
+    let _vzdump = cias_host::files::lock_blocking(&node.put("var/run/vzdump.lock", "")).unwrap();
     node.stub("qm", Some("[ $2 != 104 ]"));
 
     let report = [
         "guest 101 runs again",
+        "left to you: guest 102 has not started",
         "left to you: guest 104 has not started",
     ];
     assert_prints(&node, "maintenance off", 0, &report);
@@ -63,6 +65,6 @@ fn the_end_starts_only_the_same_guests_and_remembers_those_that_do_not_run_yet()
     assert_eq!(calls, ["qm start 101", "qm start 104"]);
     assert_eq!(
         node.read_json(RECORD)["guests"],
-        json!({"103": [], "104": []})
+        json!({"102": [mac], "103": [], "104": []})
     );
 }

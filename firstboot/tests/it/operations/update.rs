@@ -260,6 +260,13 @@ fn only_its_own_option_consents_to_shutting_a_guest_down() {
     assert_prints(&node, "update --stop-guests --dry-run", 0, &plan);
     assert!(!node.read("calls").contains("shutdown"));
     assert_untouched(&node);
+
+    // A resumed update keeps the consent, but only for the guests that its plan has named.
+    for (id, code) in [(101, 0), (102, 5)] {
+        let record = json!({"coordinator": "b", "remaining": ["a"], "stoppable_guests": [id], "saved_at": 0});
+        node.put(RECORD, record.to_string());
+        assert_prints(&node, "update --dry-run", code, &["remove usb0"]);
+    }
 }
 
 #[test]
