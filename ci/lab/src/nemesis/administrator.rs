@@ -208,8 +208,7 @@ fn remove_and_power_on(observer: &mut Observer, node: usize) -> Result<()> {
     let rack = observer.rack;
     let other = (node + 1) % rack.servers.len();
     // After the last round's faults, the node may have the only copy of an archive or a disk.
-    let has_all_copies =
-        "! grep -E 'too few copies|chunkserver is away' <<<$(cias doctor --patient)";
+    let has_all_copies = "! grep -E 'too few copies|chunkserver is away|for the first time|copies. has no result' <<<$(cias doctor --patient)";
     run_within(observer, other, has_all_copies, DEPARTURE_TIMEOUT)?;
 
     add_excuses(

@@ -66,7 +66,7 @@ fn keep_damaged_copies(pass: &WatchPass, node: &ProbedNode) -> Result<Vec<String
     let problems = storage::check_chunks(pass.local_node.system, node)?.unwrap_or_default();
     let damage: Vec<String> = problems
         .into_iter()
-        .filter(|it| it.name() == MISSING_CHUNKS_PROBLEM)
+        .filter(|it| it.name() == MISSING_CHUNKS_PROBLEM && it.state.needs_attention())
         .map(|it| it.message)
         .collect();
     let text = damage.join("\n");

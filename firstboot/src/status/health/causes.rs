@@ -15,8 +15,8 @@ use super::tracker::CONFIRMATION_TIME;
 /// The name of each cause, with those of its effects.
 #[rustfmt::skip]
 const EFFECTS: &[(&str, &[&str])] = &[
-    (UNREACHABLE_PROBLEM, &["votes", COPIES_PROBLEM, "memory", "moosefs-reserve", NO_QUORUM_PROBLEM]),
-    (NO_MASTER_PROBLEM, &[WRITE_PROBE, "waits", "frozen"]),
+    (UNREACHABLE_PROBLEM, &["votes", COPIES_PROBLEM, "chunks", "memory", "moosefs-reserve", NO_QUORUM_PROBLEM]),
+    (NO_MASTER_PROBLEM, &[WRITE_PROBE, "waits", "frozen", NO_QUORUM_PROBLEM]),
     (RECOVERY_PROBLEM, &[WRITE_PROBE, COPIES_PROBLEM, "moosefs", "metalogger", "bundle"]),
     ("chunks", &[COPIES_PROBLEM]),
     ("witness", &["votes"]),
@@ -69,7 +69,9 @@ fn deserves_alert(promise: Promise, problem: &Problem, is_site_in_maintenance: b
     // The page shows a takeover at once, although it is over in seconds.
     let may_be_brief =
         promise == Promise::Cluster && problem.age_seconds < CONFIRMATION_TIME.as_secs();
-    !is_site_in_maintenance && !may_be_brief && problem.caused_by.is_none()
+    !is_site_in_maintenance
+        && !may_be_brief
+        && (problem.caused_by.is_none() || problem.is_overdue())
 }
 
 #[cfg(test)]
@@ -107,6 +109,7 @@ mod tests {
         );
         assert_eq!(alerts(causes, 60, "copies"), "");
         assert_eq!(alerts(causes, 90, "copies"), "copies");
+        assert_eq!(alerts(causes, 43_200, "votes witness"), "votes witness");
     }
 
     #[test]

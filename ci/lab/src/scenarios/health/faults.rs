@@ -164,7 +164,7 @@ pub(super) const LASTING: &[Fault] = &[
 ];
 
 pub(super) const LOST_VOTE: Fault = Fault {
-    id: "votes",
+    id: "unreachable:pve-rack-a-0-1",
     text: "no node takes over",
     server: 1,
     cause: "",

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use super::{Inputs, fresh_value_of};
-use crate::problem::{FindingKind, NO_MASTER_PROBLEM, UNREACHABLE_PROBLEM};
+use crate::problem::{FindingKind, NO_MASTER_PROBLEM, NO_QUORUM_PROBLEM, UNREACHABLE_PROBLEM};
 use crate::promises::{COPIES_PROBLEM, HealthReading, Problem, Promise, PromiseState, problems_in};
 use crate::snapshot::{Finding, Node, NodeState, PromiseStatus};
 
@@ -86,9 +86,9 @@ impl<'a> SiteResults<'a> {
         let mut shown = BTreeSet::new();
         let mut findings = Vec::new();
         for (reporter, promise, problem) in problems {
-            // Each node reports that it lacks a Master.
+            // Each node reports that it lacks a Master or quorum.
             let key = match problem.name() {
-                NO_MASTER_PROBLEM => NO_MASTER_PROBLEM,
+                name @ (NO_MASTER_PROBLEM | NO_QUORUM_PROBLEM) => name,
                 _ => &problem.id,
             };
             let node = if problem.node.is_empty() {

@@ -462,6 +462,7 @@ mod tests {
             .unwrap_or(usual);
         let report =
             serde_json::from_value(keywords.split(' ').next().into()).map(|pmxcfs| NodeReport {
+                revision: 0,
                 time: 0,
                 pmxcfs,
                 false_quorum: [

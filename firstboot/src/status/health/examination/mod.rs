@@ -27,8 +27,8 @@ use crate::state::{journal, pause};
 use crate::status::votes::missing_votes;
 
 /// The revision of the exchange between doctor and nodes. Release 0.1.0 sends none, which reads as
-/// 0.
-const PROTOCOL_REVISION: u32 = 2;
+/// 0. From revision 3 on, a node tracks its own checks and its quorum.
+const PROTOCOL_REVISION: u32 = 3;
 
 /// What the doctor asks of a node.
 #[derive(Serialize, Deserialize)]

@@ -53,6 +53,9 @@ pub(crate) enum PmxcfsState {
 /// What a node has found out about itself.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct NodeReport {
+    /// Versions up to 0.3.0 do not report this.
+    #[serde(default)]
+    pub(crate) revision: u32,
     /// The node's Unix time when the report was complete.
     pub(crate) time: i64,
     pub(crate) pmxcfs: PmxcfsState,
@@ -244,6 +247,7 @@ impl NodeReport {
             None
         };
         Ok(Self {
+            revision: super::PROTOCOL_REVISION,
             findings,
             remarks: Some(remarks.into_iter().map(WireProblem::from).collect()),
             is_setting_up: node.is_setting_up,

@@ -7,11 +7,13 @@ use std::time::Duration;
 use anyhow::Result;
 use cias_host::clock;
 use cias_host::system::{Sysroot, System};
-use cias_status_page::problem::{FindingKind, NO_MASTER_PROBLEM, Problem, UNREACHABLE_PROBLEM};
+use cias_status_page::problem::{
+    FindingKind, NO_MASTER_PROBLEM, NO_QUORUM_PROBLEM, Problem, UNREACHABLE_PROBLEM,
+};
 use cias_status_page::promises::PromiseState;
 use cias_status_page::readings::{DoctorReading, Reading};
 
-use super::{Check, Outcome, ProbedNode, pending};
+use super::{Check, Outcome, ProbedNode, members, pending};
 use crate::master::elector::view::ElectorView;
 use crate::state::update::UpdateRecord;
 use crate::status::health::examination::compare::{ExaminedNode, PVE_VERSIONS_PROBLEM};
@@ -25,8 +27,8 @@ const CALM_PERIOD: Duration = Duration::from_secs(20);
 
 const HEALTHY_PAUSE: Duration = Duration::from_mins(5);
 
-/// Shorter than the probe's confirmation time, so that a problem is seen twice before it counts.
-const PAUSE_AFTER_PROBLEMS: Duration = Duration::from_secs(30);
+/// Just below the probe's confirmation time, so that a problem is seen again before it counts.
+const PAUSE_AFTER_PROBLEMS: Duration = Duration::from_secs(55);
 
 #[derive(Default)]
 pub(super) struct Comparison {
@@ -34,6 +36,8 @@ pub(super) struct Comparison {
     /// A monotonic time.
     due_at: Duration,
     problems: Vec<Problem>,
+    /// A node has come or gone since the `problems` were found.
+    is_outdated: bool,
 }
 
 impl Check for Comparison {
@@ -45,34 +49,48 @@ impl Check for Comparison {
         if heard != self.heard {
             self.heard = heard;
             self.due_at = clock::monotonic() + CALM_PERIOD;
-            self.problems = vec![pending(
-                COMPARISON_PROBE,
-                "the nodes are compared in a moment",
-            )];
+            self.is_outdated = true;
         }
 
         if clock::monotonic() >= self.due_at {
-            let problems = compare(root, node)?;
-            let is_unchanged = problems
-                .iter()
-                .map(|it| &it.id)
-                .eq(self.problems.iter().map(|it| &it.id));
-            let pause = if problems.is_empty() {
-                HEALTHY_PAUSE
-            } else if is_unchanged {
-                PAUSE_AFTER_PROBLEMS * 2
-            } else {
-                PAUSE_AFTER_PROBLEMS
-            };
-            self.due_at = clock::monotonic() + pause;
-            self.problems = problems;
+            let started_at = clock::monotonic();
+            self.problems = compare(root, node, &self.problems)?;
+            self.is_outdated = false;
+            self.due_at = started_at
+                + if self.problems.is_empty() {
+                    HEALTHY_PAUSE
+                } else {
+                    PAUSE_AFTER_PROBLEMS
+                };
             Reading::now(DoctorReading::default()).publish(root)?;
+        }
+        if self.is_outdated {
+            return Ok(Some(vec![pending(
+                COMPARISON_PROBE,
+                "the nodes are compared in a moment",
+            )]));
         }
         Ok(Some(self.problems.clone()))
     }
 }
 
-fn compare(root: &Sysroot, node: &ProbedNode) -> Result<Vec<Problem>> {
+/// A node that hears no Master compares the nodes itself, and keeps its own problems.
+#[derive(Default)]
+pub(super) struct WithoutMaster(Comparison);
+
+impl Check for WithoutMaster {
+    fn run(&mut self, system: &System, node: &ProbedNode) -> Result<Outcome> {
+        if node.is_master || members::hears_master(&system.root) {
+            *self = Self::default();
+            return Ok(Some(Vec::new()));
+        }
+        let mut problems = self.0.run(system, node)?.unwrap_or_default();
+        problems.retain(|it| it.node.is_empty() || it.node == node.identity.name);
+        Ok(Some(problems))
+    }
+}
+
+fn compare(root: &Sysroot, node: &ProbedNode, before: &[Problem]) -> Result<Vec<Problem>> {
     let Examination { nodes, findings } =
         examination::examine(root, &node.site, node.pace, Extent::Facts)?;
 
@@ -81,13 +99,42 @@ fn compare(root: &Sysroot, node: &ProbedNode) -> Result<Vec<Problem>> {
         if problem.id == PVE_VERSIONS_PROBLEM && matches!(UpdateRecord::read(root), Ok(Some(_))) {
             problem.state = PromiseState::Pending;
         }
+        if explains_reported_lack_of_quorum(&problem, &nodes) {
+            problem = problem.with_cause(NO_QUORUM_PROBLEM);
+        }
         // An earlier release's findings of one kind share an id.
         match problems.iter_mut().find(|it| it.id == problem.id) {
             Some(first) => first.message = format!("{}; {}", first.message, problem.message),
             None => problems.push(problem),
         }
     }
+
+    // The problems of a node that does not answer have not ended.
+    for old in before {
+        let is_unexamined = nodes
+            .iter()
+            .any(|it| it.peer.name == old.node && it.report.is_err());
+        if is_unexamined && problems.iter().all(|it| it.id != old.id) {
+            problems.push(
+                old.clone()
+                    .with_state(PromiseState::Pending)
+                    .with_cause(UNREACHABLE_PROBLEM),
+            );
+        }
+    }
     Ok(problems)
+}
+
+/// Whether the problem's node has raised its own alert about its `/etc/pve`.
+fn explains_reported_lack_of_quorum(problem: &Problem, nodes: &[ExaminedNode]) -> bool {
+    let own = nodes.iter().find(|it| it.peer.name == problem.node);
+    let is_reported = own
+        .and_then(|it| it.report.as_ref().ok())
+        .is_some_and(|report| {
+            report.revision >= 3
+                && matches!(report.pmxcfs, PmxcfsState::Down | PmxcfsState::Outvoted)
+        });
+    is_reported && (FindingKind::PmxcfsDown..=FindingKind::NoQuorum).contains(&problem.kind)
 }
 
 /// False for what another probe tracks, and for what is normal while a node is being set up.

@@ -139,15 +139,18 @@ fn describe_guests(root: &Sysroot, node: &ProbedNode, lost: &str) -> Vec<String>
 }
 
 pub(super) fn check_quorum(root: &Sysroot, node: &ProbedNode, _: &Unheard) -> Result<Vec<Problem>> {
-    // The comparison reports a pmxcfs that is down.
-    if Members::read(root)?.is_none_or(|it| it.is_quorate_in(&node.site.site.cluster_name)) {
-        return Ok(Vec::new());
-    }
-    let message = "Proxmox VE has no quorum, so no guest can be started or changed";
-    Ok(vec![
-        Problem::of_kind(FindingKind::NoQuorum, NO_QUORUM_PROBLEM, message)
-            .with_command("cias doctor"),
-    ])
+    let message = match Members::read(root)? {
+        Some(members) if members.is_quorate_in(&node.site.site.cluster_name) => {
+            return Ok(Vec::new());
+        }
+        Some(_) => "Proxmox VE has no quorum: no guest can be started or changed there",
+        None => "pmxcfs does not run: no guest can be started or changed there",
+    };
+    Ok(vec![no_quorum(message)])
+}
+
+pub(super) fn no_quorum(message: &str) -> Problem {
+    Problem::of_kind(FindingKind::NoQuorum, NO_QUORUM_PROBLEM, message).with_command("cias doctor")
 }
 
 /// Names the lost nodes, because without a Master no other alert does.
@@ -178,6 +181,11 @@ pub(super) fn check_master(
         Problem::of_kind(FindingKind::NoMaster, NO_MASTER_PROBLEM, message)
             .with_command("cias doctor"),
     ])
+}
+
+/// Until the nodes vote, the founder is the Master.
+pub(super) fn hears_master(root: &Sysroot) -> bool {
+    !is_voting(root) || ElectorView::read_fresh(root).is_some_and(|view| view.leader().is_some())
 }
 
 pub(crate) fn effect_of_no_master(root: &Sysroot) -> &'static str {

@@ -8,8 +8,8 @@ mod calendar;
 mod certificates;
 pub(crate) mod comparison;
 pub(crate) mod configuration;
-pub(crate) mod damage;
 mod crashes;
+pub(crate) mod damage;
 mod disks;
 pub(crate) mod drive_cache;
 pub(crate) mod frozen;
@@ -32,8 +32,8 @@ mod smart;
 mod space;
 pub(crate) mod storage;
 mod storage_access;
-pub(crate) mod unfinished;
 mod survival;
+pub(crate) mod unfinished;
 mod write;
 
 use std::sync::Arc;
@@ -93,7 +93,7 @@ pub(crate) static PROBES: &[Probe] = &[
     Probe::new(Alarms, "alarms", 10, stateful::<alarms::Queues>),
 
     Probe::new(Cluster, "members", 4, || members::with_grace(members::check_reachable)).of_view().certain(),
-    Probe::new(Cluster, NO_QUORUM_PROBLEM, 5, || members::with_grace(members::check_quorum)).of_view().certain(),
+    Probe::new(Cluster, NO_QUORUM_PROBLEM, 5, || members::with_grace(members::check_quorum)).compared().certain(),
     Probe::new(Cluster, NO_MASTER_PROBLEM, 5, || members::with_grace(members::check_master)).compared().certain(),
     Probe::new(Cluster, "witness", 10, || Box::new(members::check_witness)).of_site(),
     Probe::new(Cluster, "frozen", 5, || Box::new(frozen::check_frozen_guests)).instant(),
@@ -101,7 +101,8 @@ pub(crate) static PROBES: &[Probe] = &[
     Probe::new(Cluster, unfinished::MAINTENANCE_PROBLEM, 5, || Box::new(unfinished::check_maintenance)).of_site(),
     Probe::new(Cluster, unfinished::SITE_MAINTENANCE_PROBLEM, 5, || Box::new(unfinished::check_site_maintenance)).of_site().instant(),
     Probe::routine(comparison::COMPARISON_PROBE, 5, stateful::<comparison::Comparison>).of_site().compared(),
-    Probe::routine("metadata-server", 20, || Box::new(storage::check_chunks)).of_site().confirmed_after(20),
+    Probe::routine(damage::MISSING_CHUNKS_PROBLEM, 20, || Box::new(storage::check_chunks)).of_site().confirmed_after(20),
+    Probe::routine("own-comparison", 10, stateful::<comparison::WithoutMaster>).compared(),
     Probe::routine("stranger", 300, || Box::new(host::check_address_conflicts)),
     Probe::routine("host-name", 60, || Box::new(host::check_host_name)),
     Probe::routine("vlan", 60, || Box::new(lan::check_guest_vlans)),
@@ -311,6 +312,9 @@ impl Probe {
     pub(crate) fn failure(&self, reason: &str) -> Problem {
         if self.name == WRITE_PROBE {
             return write::failure(reason);
+        }
+        if self.name == NO_QUORUM_PROBLEM {
+            return members::no_quorum(&format!("its /etc/pve does not answer: {reason}"));
         }
         let message = format!("the probe \"{}\" has no result: {reason}", self.name);
         Problem::new(PromiseState::Unknown, self.name, message)

@@ -191,6 +191,11 @@ pub(crate) fn check_chunks(system: &System, node: &ProbedNode) -> Result<Outcome
         return Ok(Some(vec![
             Problem::of_kind(FindingKind::MetadataServer, "metadata-server", message)
                 .with_command(remedy),
+            super::pending(
+                super::damage::MISSING_CHUNKS_PROBLEM,
+                "the chunks cannot be counted",
+            )
+            .with_cause("metadata-server"),
         ]));
     };
 
@@ -216,7 +221,7 @@ pub(crate) fn check_chunks(system: &System, node: &ProbedNode) -> Result<Outcome
         let is_off = view
             .as_ref()
             .is_some_and(|view| is_voting(root) && !view.is_reachable(&peer.name));
-        if !is_off {
+        if !is_off && !peer.in_maintenance {
             let message = "its chunkserver is away, and with it the copies on its data disks";
             findings.push(
                 Problem::of_node(FindingKind::Chunks, &peer.name, message).with_command("cias run"),

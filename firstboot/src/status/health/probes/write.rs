@@ -8,13 +8,11 @@ use cias_host::system::{Sysroot, System};
 use cias_status_page::promises::Problem;
 
 use super::{Check, Outcome, ProbedNode, SharedStorage, WRITE_PROBE, failed, pending};
-use crate::master::elector::view::ElectorView;
 use crate::services::moosefs::chunks::{ChunkserverUsage, MetadataClient};
 use crate::services::moosefs::daemon::services_were_stopped;
 use crate::services::moosefs::mount_point::{MFS_MOUNT_POINT, is_moosefs_mounted};
 use crate::services::moosefs::{full, old_mount};
 use crate::services::recovery::hold::{self, RECOVERING_MARKER};
-use crate::state::role::is_voting;
 
 /// The monitor keeps the deadline. A writer that is killed leaves its chunk, and hangs all the same.
 const WRITER_TIMEOUT: Duration = Duration::from_hours(24);
@@ -70,9 +68,7 @@ fn obstacle_to_write(root: &Sysroot, chunkservers: &[ChunkserverUsage]) -> Optio
         return Some("the data disks of a node are full");
     }
 
-    let hears_master = !is_voting(root)
-        || ElectorView::read_fresh(root).is_some_and(|view| view.leader().is_some());
-    (!hears_master).then_some("there is no Master")
+    (!super::members::hears_master(root)).then_some("there is no Master")
 }
 
 pub(super) fn failure(reason: &str) -> Problem {
