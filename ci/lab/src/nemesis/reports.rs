@@ -16,9 +16,11 @@ const LASTING_SECONDS: u32 = 80;
 const MAIL_TIMEOUT: Duration = Duration::from_mins(3);
 
 /// The events that report a fault which has ended its node or its daemon before any alert.
-const FAULT_EVENTS: [&str; 2] = [
+const FAULT_EVENTS: [&str; 4] = [
     "was reset by the HA manager",
     "its metadata server has hung",
+    "its /etc/pve is not mounted",
+    "had ended, and was started again",
 ];
 
 /// The lasting faults of a round, each with a text that its report must have.
@@ -98,12 +100,12 @@ fn text_of_report(action: Action, names: &[String]) -> Option<String> {
             | Traffic::CorosyncOf(node)
             | Traffic::NetworkOf(_, node),
         ) => Some(names[node].clone()),
-        Action::Drop(_)
+        Action::Drop(Traffic::All | Traffic::Corosync | Traffic::Network(_))
         | Action::Hang(_, Daemon::MetadataServer | Daemon::Chunkserver | Daemon::Corosync) => {
             Some(String::new())
         }
-        // A site without power sends nothing, guests feel neither a clock nor the other daemons, and
-        // the rest are commands or do not last.
+        // A site without power sends nothing, and guests feel neither a clock nor the other daemons.
+        // No probe watches one direction between two nodes. The rest are commands, or do not last.
         _ => None,
     }
 }
@@ -134,8 +136,8 @@ fn is_harmless(action: Action) -> bool {
     )
 }
 
-/// The line that reports a fault with `text`. An earlier alert counts while it is not resolved,
-/// because a problem that keeps returning is mailed only once.
+/// The line that reports a fault with `text`. An alert that was still open counts, because a problem
+/// that soon returns is not mailed again. One that has never ended is about something else.
 fn find_report<'m>(earlier: &'m [String], new: &'m [String], text: &str) -> Option<&'m str> {
     let mut last_alerts = BTreeMap::new();
     for line in earlier.iter().flat_map(|mail| mail.lines()) {
@@ -143,6 +145,10 @@ fn find_report<'m>(earlier: &'m [String], new: &'m [String], text: &str) -> Opti
             last_alerts.insert(id, line);
         }
     }
+    last_alerts.retain(|id, _| {
+        let end = format!("[{id}] resolved");
+        earlier.iter().chain(new).any(|mail| mail.contains(&end))
+    });
 
     let is_report = |line: &str| match parse_alert(line) {
         Some((_, state)) => state != "resolved",
@@ -188,12 +194,13 @@ mod tests {
     }
 
     #[test]
-    fn only_an_alert_that_is_new_or_still_open_is_a_report() {
+    fn only_an_alert_that_is_new_or_keeps_returning_is_a_report() {
         let begun = "[space:/@b] failed: full";
         let ended = "[space:/@b] resolved: full";
         for (earlier, new, wanted) in [
             ("", begun, true),
-            (begun, "", true),
+            (begun, "", false),
+            (&format!("{ended}\n{begun}"), "", true),
             (&format!("{begun}\n{ended}"), "", false),
             ("", ended, false),
             ("", "From: root@b\n[space:/@a] failed: full", false),

@@ -1,26 +1,21 @@
 //! Raises an alert once when a problem begins, and once when it ends.
 //!
 //! An alert is recorded only when it has left the site, so a power cut repeats it instead of losing
-//! it. A node's own problems are recorded on its system disk, and the site's on `/etc/pve`, where
-//! the next Master finds them.
+//! it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::Result;
+use cias_host::clock;
 use cias_host::system::{Sysroot, System};
-use cias_host::{clock, files};
-use cias_platform::cluster::liveness;
-use cias_platform::pmxcfs::{self, cias::MAILED_SITE_PROBLEMS};
 use cias_site::Site;
 use cias_status_page::promises::{ProbeResult, Problem, PromiseState};
-use serde::{Deserialize, Serialize};
 
+use super::alerts::record::{MailedProblem, MailedProblems, RecordFiles};
 use super::alerts::{self, Alert, Outbox};
 use super::probes::Scope;
 use crate::notify;
-
-const MAILED_NODE_PROBLEMS: &str = "/var/lib/cias/mailed-problems.json";
 
 /// A probe mostly fails because of another fault, which has its own mail.
 const UNKNOWN_DELAY: Duration = Duration::from_mins(5);
@@ -32,23 +27,17 @@ const END_DELAY: Duration = Duration::from_secs(10);
 /// that comes and goes.
 const FLAPPING_TIME: Duration = Duration::from_mins(30);
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct MailedProblem {
-    probe: String,
-    problem: Problem,
-}
+/// The probes of these problems need minutes to find them again after a restart.
+const SAMPLED_PROBLEMS: [&str; 2] = ["slow-disk", "packet-loss"];
 
-/// By the problem's id.
-type MailedProblems = BTreeMap<String, MailedProblem>;
-
-/// A change of the record that waits for its alert to leave.
-struct UnsentChange {
+/// What an alert changes in the record.
+struct RecordChange {
     alert_key: String,
     /// `None` if the problem has ended.
     entry: Option<MailedProblem>,
 }
 
-impl UnsentChange {
+impl RecordChange {
     fn apply(&self, id: &str, mailed: &mut MailedProblems) {
         match &self.entry {
             Some(entry) => mailed.insert(id.to_owned(), entry.clone()),
@@ -59,11 +48,12 @@ impl UnsentChange {
 
 pub(super) struct HealthMailer {
     pub(super) scope: Scope,
+    files: RecordFiles,
     record: MailedProblems,
-    /// The record could not be written, as on a full disk or without quorum.
-    is_unsaved: bool,
+    /// The changes whose alerts have left, until they are written. That needs space or quorum.
+    unsaved: BTreeMap<String, RecordChange>,
     /// The last change of each problem, by its id.
-    unsent: BTreeMap<String, UnsentChange>,
+    unsent: BTreeMap<String, RecordChange>,
     outbox: Outbox,
     /// Monotonic times, by the problem's id.
     unknown_since: BTreeMap<String, Duration>,
@@ -76,7 +66,8 @@ impl HealthMailer {
         Self {
             scope,
             record: MailedProblems::new(),
-            is_unsaved: false,
+            files: RecordFiles::default(),
+            unsaved: BTreeMap::new(),
             unsent: BTreeMap::new(),
             outbox: Outbox::default(),
             unknown_since: BTreeMap::new(),
@@ -93,13 +84,7 @@ impl HealthMailer {
         now: Duration,
     ) -> Result<()> {
         let root = &system.root;
-        // While the record is unreadable, its last copy serves: such a fault needs alerts most.
-        if !self.is_unsaved
-            && let Ok(record) = self.read_record(root)
-        {
-            self.record = record;
-        }
-
+        self.read_record(root);
         let mut raised = self.record.clone();
         for (id, change) in &self.unsent {
             change.apply(id, &mut raised);
@@ -111,19 +96,41 @@ impl HealthMailer {
             self.raise_alert(root, problem, entry);
         }
 
+        self.deliver(system, site)
+    }
+
+    /// Raises no alert, but sees to those under way, as in maintenance or on a former Master.
+    pub(super) fn finish_sending(&mut self, system: &System, site: &Site) -> Result<()> {
+        self.unknown_since.clear();
+        self.gone_since.clear();
+        self.deliver(system, site)
+    }
+
+    /// While the record is unreadable, its last copy serves: such a fault needs alerts most.
+    fn read_record(&mut self, root: &Sysroot) {
+        if let Ok(record) = self.files.read(root, self.scope) {
+            self.record = record;
+        }
+        for (id, change) in &self.unsaved {
+            change.apply(id, &mut self.record);
+        }
+    }
+
+    fn deliver(&mut self, system: &System, site: &Site) -> Result<()> {
         let left = alerts::deliver(system, site, &mut self.outbox);
         for (id, change) in std::mem::take(&mut self.unsent) {
             if left.contains(&change.alert_key) {
-                change.apply(&id, &mut self.record);
-                self.is_unsaved = true;
+                self.unsaved.insert(id, change);
             } else {
                 self.unsent.insert(id, change);
             }
         }
 
-        if self.is_unsaved {
-            self.write_record(root, &self.record)?;
-            self.is_unsaved = false;
+        if !self.unsaved.is_empty() {
+            self.read_record(&system.root);
+            self.files
+                .write(&system.root, self.scope, self.record.clone())?;
+            self.unsaved.clear();
         }
         Ok(())
     }
@@ -143,7 +150,7 @@ impl HealthMailer {
             node: problem.node,
         });
         self.unsent
-            .insert(problem.id, UnsentChange { alert_key, entry });
+            .insert(problem.id, RecordChange { alert_key, entry });
     }
 
     /// Returns the problems that are new, or worse than when they were mailed.
@@ -199,7 +206,7 @@ impl HealthMailer {
         for (id, entry) in mailed.iter().filter(|(_, entry)| is_gone(entry, results)) {
             let since = gone_before.get(id).copied().unwrap_or(now);
             let is_flapping = self.ended_at.contains_key(id);
-            let delay = if is_flapping {
+            let delay = if is_flapping || SAMPLED_PROBLEMS.contains(&entry.problem.name()) {
                 FLAPPING_TIME
             } else {
                 END_DELAY
@@ -216,35 +223,16 @@ impl HealthMailer {
         }
         ended
     }
-
-    /// A damaged record counts as empty: that repeats some mails, where an error would stop all.
-    fn read_record(&self, root: &Sysroot) -> Result<MailedProblems> {
-        let text = match self.scope {
-            Scope::Node => {
-                files::read_editable(&root.path(MAILED_NODE_PROBLEMS))?.unwrap_or_default()
-            }
-            Scope::Site => pmxcfs::read_or_empty(root, MAILED_SITE_PROBLEMS)?,
-        };
-        Ok(serde_json::from_str(&text).unwrap_or_default())
-    }
-
-    fn write_record(&self, root: &Sysroot, mailed: &MailedProblems) -> Result<()> {
-        let json = serde_json::to_vec(mailed)?;
-        match self.scope {
-            Scope::Node => files::write(&root.path(MAILED_NODE_PROBLEMS), json, 0o600),
-            Scope::Site => {
-                liveness::refuse_false_quorum(root)?;
-                pmxcfs::write_shared(&root.path(MAILED_SITE_PROBLEMS), json)
-            }
-        }
-    }
 }
 
 /// A probe that cannot tell reports a problem under its own name, and that ends none of its others.
+/// Likewise, a problem `NAME` keeps each `NAME:SUBJECT` open.
 fn is_gone(mailed: &MailedProblem, results: &[ProbeResult]) -> bool {
     let mut problems = results.iter().flat_map(|result| &result.problems);
     !problems.any(|problem| {
-        problem.id == mailed.problem.id || problem.id.split('@').next() == Some(&mailed.probe)
+        let bare_id = problem.id.split('@').next().unwrap_or_default();
+        let covers_subject = bare_id == mailed.problem.name() && mailed.problem.id.contains(':');
+        problem.id == mailed.problem.id || bare_id == mailed.probe || covers_subject
     })
 }
 

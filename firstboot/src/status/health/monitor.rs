@@ -202,20 +202,16 @@ impl HealthMonitor {
 
     fn mail(&self, node: &ProbedNode, mailer: &mut HealthMailer) -> Result<()> {
         let scope = mailer.scope;
-        if !node.probes(scope) {
-            *mailer = HealthMailer::new(scope);
-            return Ok(());
-        }
         let is_in_maintenance = scope == Scope::Node
             && peers::all_or_warn(&self.root)
                 .iter()
                 .any(|peer| peer.in_maintenance && peer.name == node.identity.name);
-        if is_in_maintenance {
-            return Ok(());
-        }
-
         let runner = quiet_runner();
         let system = System::new(self.root.clone(), &runner);
+        if is_in_maintenance || !node.probes(scope) {
+            return mailer.finish_sending(&system, &node.site);
+        }
+
         let mut results = self.results(node, |probe| probe.scope == scope);
         causes::hold_back_alerts(&mut results, site_maintenance::is_active(&self.root));
         mailer.send_changes(&system, &node.site, &results, clock::monotonic())

@@ -35,7 +35,7 @@ pub(crate) const SCENARIO: Scenario = Scenario {
 const DETECTION_TIME: Duration = Duration::from_mins(1);
 
 const MAIL_RECORDS: &str =
-    "/var/lib/cias/mailed-problems.json /etc/pve/priv/cias/health/mailed.json";
+    "/var/lib/cias/mailed-problems.json /etc/pve/priv/cias/health/mailed*.json";
 
 /// Until the status page answers, the command prints an error and ends.
 const RECORD_PAGES: &str = "grep -qs promises /root/pages || { setsid -f flock -n /root/pages \

@@ -30,6 +30,7 @@ pub(crate) fn run(rack: &mut Rack) -> Result<()> {
     );
 
     dead_node_is_one_alert(rack)?;
+    node_sends_what_has_bounced(rack)?;
     rack.servers[0].run(crate::nemesis::FILL_DISK)?;
     rack.wait_for_mail(&["[space:/@pve-rack-a-0-1] failed"])
 }
@@ -45,7 +46,7 @@ fn master_sends_for_a_node(rack: &Rack) -> Result<()> {
     rack.servers[1].run(&format!("iptables -w -I {MAIL_RULE} && {FAIL_SMART}"))?;
     if rack.platform == Platform::Pve9 {
         rack.servers[1].run("systemctl stop pvescheduler")?;
-        wait_for_alert(rack, 0, "[service:pvescheduler@pve-rack-a-1-1] warning")?;
+        wait_for_alert(rack, 0, "[stopped:pvescheduler@pve-rack-a-1-1] warning")?;
     }
     wait_for_alert(rack, 0, "[smart:xvdb@pve-rack-a-1-1] failed")?;
     rack.wait_on(1, IS_SMART_RECORDED)?;
@@ -65,6 +66,12 @@ fn node_sends_for_the_master(rack: &Rack) -> Result<()> {
     wait_for_alert(rack, 1, "[mail@pve-rack-a-0-1] warning")?;
     rack.servers[0].run(&format!("iptables -w -D {MAIL_RULE}"))?;
     wait_for_alert(rack, 0, "[mail@pve-rack-a-0-1] resolved")
+}
+
+fn node_sends_what_has_bounced(rack: &Rack) -> Result<()> {
+    rack.servers[0].run("postconf -e default_transport=error && postfix reload")?;
+    rack.servers[0].run("sed -i s/xvdb/xvda/ /usr/sbin/smartctl")?;
+    wait_for_alert(rack, 1, "[smart:xvda@pve-rack-a-0-1] failed")
 }
 
 fn dead_node_is_one_alert(rack: &Rack) -> Result<()> {

@@ -72,11 +72,6 @@ pub(super) fn compose(site: &Site, group: &[Alert]) -> Option<Event> {
     ))
 }
 
-/// The node that a problem is about, unless it is about the whole site.
-fn node_of(alert: &Alert) -> Option<&str> {
-    alert.problem_id.rsplit_once('@').map(|(_, node)| node)
-}
-
 fn headline(alert: &Alert) -> String {
     let state = if alert.is_resolved() {
         "resolved"
@@ -84,9 +79,11 @@ fn headline(alert: &Alert) -> String {
         alert.state.as_str()
     };
     let summary = alert.message.split(": ").next().unwrap_or_default();
-    match node_of(alert) {
-        Some(node) => format!("{state}: {node}: {summary}"),
-        None => format!("{state}: {summary}"),
+    let node = &alert.node;
+    if alert.problem_id.ends_with(&format!("@{node}")) {
+        format!("{state}: {node}: {summary}")
+    } else {
+        format!("{state}: {summary}")
     }
 }
 

@@ -8,6 +8,7 @@
 
 mod message;
 mod outbox;
+pub(super) mod record;
 mod sender;
 #[cfg(test)]
 mod tests;

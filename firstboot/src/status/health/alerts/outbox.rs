@@ -38,11 +38,14 @@ pub(crate) struct Outbox {
 }
 
 impl Outbox {
-    /// An older alert about the same problem that is stuck is left to its queue. That bounds the
-    /// outbox in a site where nothing ever leaves.
+    /// An older alert about the same problem that cannot be sent is dropped, if a queue has it or
+    /// if it says the same. That bounds the outbox in a site where nothing ever leaves.
     pub(crate) fn push(&mut self, alert: Alert) {
-        self.alerts
-            .retain(|old| old.retry_at.is_none() || old.alert.problem_id != alert.problem_id);
+        self.alerts.retain(|old| {
+            let is_superseded = old.retry_at.is_some() && old.alert.problem_id == alert.problem_id;
+            let is_only_copy = old.holders.is_empty() && old.alert.state != alert.state;
+            !is_superseded || is_only_copy
+        });
         self.alerts.push(OutgoingAlert {
             alert,
             holders: BTreeSet::new(),
@@ -117,11 +120,15 @@ impl Outbox {
         };
         let deliveries = ask(sender, &request);
         for outgoing in offered {
-            if let Some(&delivery) = deliveries.get(&outgoing.alert.key)
-                && delivery != Delivery::Refused
-            {
-                outgoing.delivery = delivery;
-                outgoing.holders.insert(sender.clone());
+            match deliveries.get(&outgoing.alert.key) {
+                None => {}
+                Some(Delivery::Refused) => {
+                    outgoing.holders.remove(sender);
+                }
+                Some(&delivery) => {
+                    outgoing.delivery = delivery;
+                    outgoing.holders.insert(sender.clone());
+                }
             }
         }
     }

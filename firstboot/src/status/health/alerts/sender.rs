@@ -31,7 +31,7 @@ const DELIVERY_TIME: Duration = Duration::from_secs(25);
 const STUCK_MESSAGE_LIFETIME: Duration = Duration::from_hours(48);
 
 /// A message that every channel has refused is tried again after this long.
-const REFUSED_MESSAGE_LIFETIME: Duration = Duration::from_mins(10);
+const REFUSED_MESSAGE_LIFETIME: Duration = Duration::from_hours(1);
 
 #[derive(Default, Serialize, Deserialize)]
 struct SenderState {
@@ -70,7 +70,7 @@ pub(super) fn handle(
 
     state.messages.retain(|message| !message.has_expired(now));
     for message in &mut state.messages {
-        message.update_delivery(root, now);
+        message.update_delivery(system, site, now);
     }
     if state.can_send() || request.is_last_resort {
         state.gather(&request.alerts, now);
@@ -137,7 +137,7 @@ impl SenderState {
                 channels: handovers.into_keys().collect(),
                 delivery: Delivery::UnderWay,
             };
-            message.update_delivery(&system.root, now);
+            message.update_delivery(system, site, now);
             self.messages.push(message);
         }
     }
@@ -153,7 +153,8 @@ impl SentMessage {
     }
 
     /// One channel is enough: a site with a webhook may have no working mail at all.
-    fn update_delivery(&mut self, root: &Sysroot, now: Duration) {
+    fn update_delivery(&mut self, system: &System, site: &Site, now: Duration) {
+        let root = &system.root;
         if self.delivery == Delivery::Left {
             return;
         }
@@ -163,7 +164,12 @@ impl SentMessage {
             // A queue that cannot be read may still hold the message.
             if backlog::holds_text(root, channel, &self.timestamp).unwrap_or(true) {
                 waiting.push(channel);
-            } else if !backlog::was_refused(root, channel) {
+                continue;
+            }
+            if channel == NotifyChannel::Mail {
+                backlog::record_bounce(system, site);
+            }
+            if !backlog::was_refused(root, channel) {
                 self.delivery = Delivery::Left;
                 return;
             }

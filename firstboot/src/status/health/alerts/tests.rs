@@ -33,19 +33,23 @@ struct TestCluster {
 }
 
 impl TestCluster {
-    /// Each letter is a node whose mail `w`orks, is `s`tuck or `r`efused, whose disk is `f`ull, or
-    /// that is `a`way.
+    /// Each letter is a node whose mail `w`orks, is `s`tuck, `r`efused or `b`ounced, whose disk is
+    /// `f`ull, or that is `a`way.
     fn new(nodes: &str) -> Self {
         let mut trees = Vec::new();
         let mut runners = Vec::new();
         for letter in nodes.chars() {
-            let tree = Tree::from_text("/etc/hostname = n\n");
+            let tree = Tree::from_text("/etc/hostname = n\n/run/cias/status-page/\n");
             if letter == 'f' {
                 put(&tree.root().path("/var/lib/cias"), "takes no files");
             }
+            let status = if letter == 'b' { "bounced" } else { "sent" };
+            let log =
+                format!("postfix/smtp[7]: A1: to=<admin@example.com>, status={status} (text)");
+            put(&tree.root().path("/var/log/mail.log"), log);
             trees.push(tree);
             runners.push(match letter {
-                'w' => Some(Fake::default()),
+                'w' | 'b' => Some(Fake::default()),
                 's' | 'f' => Some(Fake::default().fails("sendmail", 75, "")),
                 'r' => Some(Fake::default().fails("sendmail", 65, "")),
                 _ => None,
@@ -109,6 +113,7 @@ fn the_first_node_that_can_send_does_and_a_stuck_one_is_not_tried_again() {
         ("aww", 2, [0, 0, 2]),
         ("sww", 2, [1, 0, 2]),
         ("rww", 2, [1, 0, 2]),
+        ("bww", 2, [1, 0, 2]),
         ("fww", 0, [1, 2, 0]),
         ("faw", 0, [1, 0, 2]),
         ("sws", 2, [1, 2, 1]),
@@ -174,12 +179,12 @@ fn a_webhook_is_enough() {
 fn the_subject_names_the_cause_and_its_node() {
     use PromiseState::{Failed, Warning};
     let alerts = [
-        alert("write@a", Failed, "no write: it hangs"),
+        alert("write@b", Failed, "no write: it hangs"),
         alert("link:eth0@b", Warning, "eth0 has no link: check it"),
         alert("unreachable:c", Warning, "c is unreachable: 101 restarts"),
     ];
     let compose = |count| message::compose(&example_site(), &alerts[..count]).unwrap();
-    assert_eq!(compose(1).subject, "failed: a: no write");
+    assert_eq!(compose(1).subject, "failed: b: no write");
     assert_eq!(
         compose(2).subject,
         "warning: b: eth0 has no link, and 1 more"

@@ -38,11 +38,15 @@ pub(super) fn check(system: &System, _: &ProbedNode) -> Result<Outcome> {
     }
 
     if cabled != cabled_before {
-        files::write(
+        let saved = files::write(
             &root.path(CABLED_NICS_FILE),
             serde_json::to_vec(&cabled)?,
             0o644,
-        )?;
+        );
+        // A full disk must not hide a dead link.
+        if problems.is_empty() {
+            saved?;
+        }
     }
     // A single link is no redundancy that could be called ok.
     Ok((cabled.len() > 1).then_some(problems))

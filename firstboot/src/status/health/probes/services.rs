@@ -38,7 +38,7 @@ pub(super) fn check(system: &System, node: &ProbedNode) -> Result<Outcome> {
         let message = format!("the service {service} is stopped: {effect}");
         let start = init::command_advice(root, service, "start");
         problems.push(
-            warning(format!("service:{service}"), message).with_command(start.trim_matches('`')),
+            warning(format!("stopped:{service}"), message).with_command(start.trim_matches('`')),
         );
     }
     Ok(Some(problems))
@@ -92,7 +92,7 @@ mod tests {
         for (scheduler, guests, wanted) in [
             ("active", "active", ""),
             ("inactive", "activating", ""),
-            ("inactive", "active", "warning service:pvescheduler"),
+            ("inactive", "active", "warning stopped:pvescheduler"),
         ] {
             let fake = Pve9Fake::default()
                 .prints("systemctl is-active pveproxy", "inactive")
@@ -107,7 +107,7 @@ mod tests {
 
     #[test]
     fn without_systemd_the_pid_file_must_name_the_daemon() {
-        for (process, wanted) in [("pveproxy", ""), ("bash", "warning service:pveproxy")] {
+        for (process, wanted) in [("pveproxy", ""), ("bash", "warning stopped:pveproxy")] {
             let tree = Tree::from_text(&format!(
                 "/etc/init.d/pveproxy = x\n/etc/rc2.d/S20pveproxy = x\n/usr/bin/pveproxy = x\n\
                  /var/run/pveproxy/pveproxy.pid = 7\n/proc/7/stat = 7 ({process}) S\n"

@@ -91,7 +91,10 @@ impl Check for SlowDisks {
             let (before, mut samples) = known
                 .remove(&disk)
                 .unwrap_or((counters, Samples::default()));
-            samples.add(counters.is_slow_since(before));
+            // Idleness ends no fault. Before one it counts, or spinning up would add up to a fault.
+            if counters.requests != before.requests || !samples.show_fault {
+                samples.add(counters.is_slow_since(before));
+            }
 
             if samples.show_fault {
                 let message = format!(
@@ -182,6 +185,7 @@ mod tests {
         for (periods, wanted) in [
             ("bbbbbbbbbbbbbb", ".............."),
             ("isssiiiiiiiiss", ".............."),
+            ("isssssssiiiiiiiiii", ".......wwwwwwwwwww"),
             ("isssssssbbbbbbbbbb", ".......wwwwwwwwww."),
         ] {
             let tree = Tree::from_text("/sys/block/sda/device/\n");

@@ -1,0 +1,108 @@
+//! The problems of which the administrator has heard. A node's own are recorded on its system disk,
+//! and the site's on `/etc/pve`, where the next Master finds them.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use cias_host::system::Sysroot;
+use cias_host::{files, wait};
+use cias_platform::cluster::liveness;
+use cias_platform::pmxcfs::{self, cias::MAILED_SITE_PROBLEMS};
+use cias_status_page::promises::Problem;
+use serde::{Deserialize, Serialize};
+
+use crate::status::health::probes::Scope;
+
+const MAILED_NODE_PROBLEMS: &str = "/var/lib/cias/mailed-problems.json";
+
+/// A Master of release 0.3.0 would call the problems of any probe but [`OLD_SITE_PROBES`] resolved,
+/// so those have a file that it does not read.
+const MORE_SITE_PROBLEMS: &str = "/etc/pve/priv/cias/health/mailed-more.json";
+
+const OLD_SITE_PROBES: [&str; 7] = [
+    "moosefs",
+    "votes",
+    "qdevice",
+    "copies",
+    "memory",
+    "gateway",
+    "site-certificates",
+];
+
+/// `/etc/pve` blocks for less than this when a node dies.
+const ACCESS_TIMEOUT: Duration = Duration::from_secs(30);
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct MailedProblem {
+    pub(crate) probe: String,
+    pub(crate) problem: Problem,
+}
+
+/// By the problem's id.
+pub(crate) type MailedProblems = BTreeMap<String, MailedProblem>;
+
+/// The lock is held during an access, so a file system that hangs costs only one thread.
+#[derive(Default)]
+pub(crate) struct RecordFiles(Arc<Mutex<()>>);
+
+impl RecordFiles {
+    /// A damaged file counts as empty: that repeats some mails, where an error would stop all.
+    pub(in crate::status::health) fn read(
+        &self,
+        root: &Sysroot,
+        scope: Scope,
+    ) -> Result<MailedProblems> {
+        self.access(root, move |root| {
+            let parse =
+                |text: &str| serde_json::from_str::<MailedProblems>(text).unwrap_or_default();
+            if scope == Scope::Node {
+                let text = files::read_editable(&root.path(MAILED_NODE_PROBLEMS))?;
+                return Ok(parse(&text.unwrap_or_default()));
+            }
+            let mut mailed = parse(&pmxcfs::read_or_empty(root, MAILED_SITE_PROBLEMS)?);
+            mailed.extend(parse(&pmxcfs::read_or_empty(root, MORE_SITE_PROBLEMS)?));
+            Ok(mailed)
+        })
+    }
+
+    pub(in crate::status::health) fn write(
+        &self,
+        root: &Sysroot,
+        scope: Scope,
+        mailed: MailedProblems,
+    ) -> Result<()> {
+        self.access(root, move |root| {
+            if scope == Scope::Node {
+                return files::write(
+                    &root.path(MAILED_NODE_PROBLEMS),
+                    serde_json::to_vec(&mailed)?,
+                    0o600,
+                );
+            }
+            let (old, more): (MailedProblems, MailedProblems) = mailed
+                .into_iter()
+                .partition(|(_, entry)| OLD_SITE_PROBES.contains(&entry.probe.as_str()));
+            liveness::refuse_false_quorum(root)?;
+            pmxcfs::write_shared(&root.path(MAILED_SITE_PROBLEMS), serde_json::to_vec(&old)?)?;
+            pmxcfs::write_shared(&root.path(MORE_SITE_PROBLEMS), serde_json::to_vec(&more)?)
+        })
+    }
+
+    fn access<T: Send + 'static>(
+        &self,
+        root: &Sysroot,
+        work: impl FnOnce(&Sysroot) -> Result<T> + Send + 'static,
+    ) -> Result<T> {
+        let root = root.clone();
+        let lock = Arc::clone(&self.0);
+        let result = wait::within(ACCESS_TIMEOUT, move || {
+            let _guard = lock.try_lock().ok()?;
+            Some(work(&root))
+        });
+        result
+            .flatten()
+            .context("the file system with the record of sent alerts hangs")?
+    }
+}
