@@ -15,7 +15,7 @@ use cias_platform::cluster::liveness;
 use cias_platform::cluster::snapshot::PmxcfsSnapshot;
 use cias_platform::network::pve_firewall;
 use cias_platform::programs::quiet_runner;
-use cias_platform::{apt, fencing};
+use cias_platform::{apt, fencing, pmxcfs};
 use cias_site::Site;
 use cias_site::gateway::GatewayKind;
 
@@ -30,7 +30,7 @@ use crate::converge::network;
 use crate::converge::site_file::TakeSiteFile;
 use crate::master::elector::view::ElectorView;
 use crate::master::firewall_rules;
-use crate::master::guests::{dead_mount, ha_resources};
+use crate::master::guests::{dead_mount, ha_resources, outlook};
 use crate::operations::stopped_guests;
 use crate::operations::watch::Watcher;
 use crate::services::backup;
@@ -131,6 +131,7 @@ pub(crate) fn start(root: &Sysroot) {
         STOPPED_GUESTS_CHECK_INTERVAL,
         stopped_guests::start_overdue,
     );
+    spawn_periodic(root, PEER_REFRESH_INTERVAL, publish_containers);
     spawn_periodic(root, CATCH_UP_INTERVAL, catch_up_with_cluster);
     spawn_periodic(root, network::CHECK_INTERVAL, network::apply_due_settings);
     spawn_periodic(root, RESERVE_CHECK_INTERVAL, keep_reserve_free);
@@ -233,6 +234,13 @@ fn hears_node_without_keys(root: &Sysroot) -> bool {
         .reachable()
         .filter_map(|(_, status)| status.address)
         .all(has_keys)
+}
+
+fn publish_containers(root: &Sysroot) -> Result<()> {
+    if !pmxcfs::claims_writable(root) {
+        return Ok(());
+    }
+    outlook::running::publish_containers(root, &journal::read_identity(root)?.name)
 }
 
 fn update_ha_resources(root: &Sysroot) -> Result<()> {

@@ -407,6 +407,7 @@ mod tests {
             "/etc/pve/storage.cfg = rbd: ceph".to_owned(),
             "/etc/pve/local -> nodes/n1".to_owned(),
             "/run/cias/".to_owned(),
+            r#"/etc/pve/.members = {"nodename":"n1"}"#.to_owned(),
             r#"/etc/pve/.vmlist = {"ids":{"110":{"node":"n1","type":"lxc"}}}"#.to_owned(),
         ];
         for (id, config) in [

@@ -85,6 +85,7 @@ fn a_guests_settings_decide_on_each_platform() {
         ),
         ("hostpci0: 01:00.0", "stays-down PCI", "stays-down hostpci0"),
         ("startup: order=1", "restarts", "stays-down startup"),
+        ("serial0: socket", "restarts", "restarts"),
         ("memory: 7168", "restarts", "restarts"),
         ("memory: 7169", "stays-down memory", "may-stay-down memory"),
         (
@@ -143,6 +144,10 @@ fn the_other_nodes_must_be_able_to_go_on() {
         (master(&[Alive, Died], ""), "stays-down no Master"),
         (master(&[Died, Alive], ""), "restarts"),
         (
+            master(&[Alive, Alive], "[moosefs]\ngoal = 1\n"),
+            "may-stay-down one copy",
+        ),
+        (
             master(&[Alive, Alive], "[guests]\ntakeover = 'leave'\n"),
             "stays-down takeover",
         ),
@@ -174,6 +179,7 @@ fn the_plan_of_a_departure_says_when_it_ends_failover() {
         (pve9_master(&[Alive; 2], QDEVICE), Some("a witness")),
         (master(&[Alive], NO_MOOSEFS), None),
     ] {
+        node.stub("pct", Some("true"));
         let (plan, _) = node.assert_exit(0, &["leave", "--dry-run"]);
         let line = plan.lines().find(|it| it.contains("this ends failover"));
         assert_eq!(

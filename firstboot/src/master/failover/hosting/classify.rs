@@ -14,7 +14,7 @@ use cias_platform::guests::ha;
 use crate::cluster::peers;
 use crate::master::elector::view::ElectorView;
 use crate::master::failover::{FailoverManager, lock};
-use crate::master::guests::{inventory, opt_out, outlook, processes, site_maintenance};
+use crate::master::guests::{inventory, opt_out, processes, site_maintenance};
 use crate::services::gateway;
 
 /// How often the configurations are read while no guest starts or stops.
@@ -48,7 +48,6 @@ impl GuestClassifier {
         if members.is_some() {
             opt_out::publish(root, &manager.node.site, &view.status.name)?;
             inventory::publish_bridges(root, &view.status.name)?;
-            outlook::running::publish_containers(root, &view.status.name)?;
         }
 
         // `pvecm expected 1` gives a node a quorum that proves nothing.

@@ -14,12 +14,13 @@ use anyhow::Result;
 use cias_guests::{Guest, GuestState, Intent, Inventory};
 use cias_host::system::Sysroot;
 use cias_platform::cluster::conf;
-use cias_platform::guests::config::{self, DiskSharing};
+use cias_platform::guests::config::{self, DiskSharing, GuestConfig};
 use cias_site::Site;
 
 pub(crate) use self::fate::{Fate, GuestOutlook, Obstacle, ObstacleKind, name_guests};
 use self::restarter::Restarter;
 use super::inventory::{self, Targets};
+use super::moves;
 use crate::master::elector::view::ElectorView;
 use crate::services::gateway;
 
@@ -47,12 +48,16 @@ pub(crate) fn describe_loss(root: &Sysroot, site: &Site, node: &str) -> Vec<Stri
 fn fates_after_loss(root: &Sysroot, site: &Site, node: &str) -> Result<BTreeMap<u32, Fate>> {
     let view = ElectorView::read_fresh(root);
     let mut fates = BTreeMap::new();
-    for outlook in Forecast::read(root, site, view.as_ref())?.for_loss_of(node)? {
+    let forecast = Forecast::read(root, site, view.as_ref())?;
+    for outlook in forecast.for_loss_of(node)? {
         fates.insert(outlook.id, outlook.fate);
     }
     for id in running::RunningGuests::read(root, view.as_ref(), node)?.ids() {
-        if !fates.contains_key(&id) && config::find_guest(root, id)?.is_some() {
-            fates.insert(id, Fate::Restarts);
+        if let Some((owner, kind)) = config::find_guest(root, id)?
+            && owner != node
+        {
+            let guest = GuestConfig::read(root, &kind.config_file(&owner, id))?;
+            fates.insert(id, forecast.after_move(&guest, &owner)?);
         }
     }
     Ok(fates)
@@ -106,7 +111,8 @@ impl<'a> Forecast<'a> {
             }
         }
 
-        let mut fates = self.restarter.fates_by_state(node, &movable)?;
+        let mut fates = self.restarter.fates_by_copies(&movable);
+        fates.extend(self.restarter.fates_by_state(node, &movable)?);
         fates.extend(self.fates_by_placement(node, movable));
         for outlook in &mut outlooks {
             if let Some(fate) = fates.remove(&outlook.id) {
@@ -168,6 +174,27 @@ impl<'a> Forecast<'a> {
             fates.insert(refusal.id, Fate::StaysDown(lack(refusal.why())));
         }
         fates
+    }
+
+    /// The fate of a guest that has gone from a dead node to `owner`.
+    fn after_move(&self, guest: &GuestConfig, owner: &str) -> Result<Fate> {
+        let obstacle =
+            |cause| Obstacle::new(ObstacleKind::Circumstance, cause, "see `cias doctor`");
+        let is_left_to_ha =
+            self.restarter.keeps_running(guest.id) && !self.restarter.has_given_up(owner, guest.id);
+        let is_up_or_starting = is_left_to_ha
+            || moves::find(self.root, guest.id)?.is_some_and(|it| it.outcome.is_none())
+            || running::RunningGuests::read(self.root, self.view, owner)?.contains(guest);
+
+        Ok(if !is_up_or_starting {
+            Fate::Uncertain(obstacle(format!(
+                "it has moved to {owner}, and does not run there"
+            )))
+        } else if is_left_to_ha || guest.disk_sharing == DiskSharing::Shared {
+            Fate::Restarts
+        } else {
+            Fate::NeedsRestore(obstacle(format!("{owner} has taken it from a backup")))
+        })
     }
 
     fn likely_successor(&self, master: &str) -> Option<String> {

@@ -1,6 +1,7 @@
 //! Whether anybody would try to restart a guest: ha-manager on Proxmox VE 9, and the Master on 3.2.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Result;
@@ -14,6 +15,7 @@ use cias_platform::fencing::{self, ha_status::HaStatus};
 use cias_platform::guests::config::DiskSharing;
 use cias_platform::guests::ha::{self, HaResource};
 use cias_platform::pmxcfs;
+use cias_platform::storage::MOOSEFS_MOUNT_POINT;
 use cias_site::Site;
 use serde_json::Value;
 
@@ -111,6 +113,32 @@ impl<'a> Restarter<'a> {
         resource.is_some_and(|resource| resource.is_to_run)
     }
 
+    /// Whether ha-manager no longer tries to start this guest of `node`.
+    pub(super) fn has_given_up(&self, node: &str, id: u32) -> bool {
+        let mut failed = self
+            .ha
+            .iter()
+            .flat_map(|ha| ha.status.failed_resources(node));
+        failed.any(|resource| guest_of(resource) == Some(id))
+    }
+
+    /// The fates of those `guests` whose disks may be lost with their node.
+    pub(super) fn fates_by_copies(&self, guests: &[Guest]) -> BTreeMap<u32, Fate> {
+        let is_on_moosefs = |path: &String| Path::new(path).starts_with(MOOSEFS_MOUNT_POINT);
+        let obstacle = Obstacle::new(
+            Circumstance,
+            "MooseFS keeps only one copy",
+            "raise `moosefs.goal`",
+        );
+        guests
+            .iter()
+            .filter(|it| {
+                self.site.moosefs.goal == 1 && it.config.disk_paths.iter().any(is_on_moosefs)
+            })
+            .map(|it| (it.config.id, Fate::Uncertain(obstacle.clone())))
+            .collect()
+    }
+
     /// Why ha-manager does not take the guest to certain nodes, by their names.
     pub(super) fn objections(&self, id: u32) -> Result<BTreeMap<String, String>> {
         let Some(ha) = &self.ha else {
@@ -147,6 +175,15 @@ impl<'a> Restarter<'a> {
                 ObstacleKind::Site,
                 "ha-manager needs three votes",
                 remedy,
+            ));
+        }
+
+        if !self.cluster.could_have_quorum(|name| name != guest.node) {
+            let cause = format!("corosync has no quorum without {}", guest.node);
+            return Ok(stays_down(
+                ObstacleKind::Site,
+                cause,
+                "give each node one vote",
             ));
         }
 
@@ -255,8 +292,6 @@ impl<'a> Restarter<'a> {
 
         let protected = ha.status.protected_resources(self.root, node);
         let protected: BTreeSet<u32> = protected.iter().filter_map(|it| guest_of(it)).collect();
-        let failed = ha.status.failed_resources(node);
-        let failed: BTreeSet<u32> = failed.into_iter().filter_map(guest_of).collect();
         for Guest {
             config, is_gateway, ..
         } in guests
@@ -274,7 +309,7 @@ impl<'a> Restarter<'a> {
                     cause,
                     "run a protected guest there, or `cias dead` after a failure",
                 )
-            } else if failed.contains(&id) {
+            } else if self.has_given_up(node, id) {
                 stays_down(
                     Circumstance,
                     "ha-manager has given up on it",

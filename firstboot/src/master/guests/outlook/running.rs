@@ -7,6 +7,7 @@ use anyhow::Result;
 use cias_election::master::fencing_policy::FencingClass;
 use cias_election::master::guest_lease::Heartbeat;
 use cias_host::system::Sysroot;
+use cias_platform::cluster::liveness;
 use cias_platform::guests::config::GuestConfig;
 use cias_platform::guests::local;
 use cias_platform::pmxcfs;
@@ -29,7 +30,10 @@ impl RunningGuests {
                 vms.retain(|id| heartbeat.fencing_class(*id) != FencingClass::BackupOnly);
                 vms
             });
-        let containers = root.try_read_json(&containers_file(node))?;
+        let containers = match root.try_read_json(&containers_file(node)) {
+            Err(error) if error.is::<serde_json::Error>() => None,
+            read => read?,
+        };
         Ok(Self { vms, containers })
     }
 
@@ -57,11 +61,11 @@ pub(super) fn last_heartbeat<'v>(view: &'v ElectorView, node: &str) -> Option<&'
     peer.heartbeat.as_ref().map(|(_, heartbeat)| heartbeat)
 }
 
-/// Tells the other nodes which containers run here. Needs quorum.
+/// Tells the other nodes which containers run here. Does nothing without quorum.
 pub(crate) fn publish_containers(root: &Sysroot, own_name: &str) -> Result<()> {
     let file = containers_file(own_name);
     let list = serde_json::to_string(&local::containers_with_processes(root))?;
-    if root.read_trimmed(&file).as_ref() == Some(&list) {
+    if root.read_trimmed(&file).as_ref() == Some(&list) || !liveness::is_writable(root) {
         return Ok(());
     }
     pmxcfs::write_shared(&root.path(&file), list)

@@ -73,9 +73,13 @@ fn reach(system: &System, me: &str, name: &str, storage: Option<&Storage>) -> Re
     ensure!(storage.is_usable_on(me), "it is disabled on {me}");
 
     if storage.kind == PBS_TYPE {
-        let status = storage::mount_all().args(["-storage", name]);
+        let status = storage::mount_all();
         let table = system.runner.run(&status.timeout(SERVER_TIMEOUT))?.stdout;
-        let is_active = |row: &str| row.split_whitespace().nth(2) == Some("active");
+        let is_active = |row: &str| {
+            row.split_whitespace()
+                .take(3)
+                .eq([name, PBS_TYPE, "active"])
+        };
         ensure!(
             table.lines().any(is_active),
             "its server does not answer, or refuses the login"

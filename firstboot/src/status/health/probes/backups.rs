@@ -343,7 +343,8 @@ impl<'a> BackupSearch<'a> {
             times.extend(self.logged_backup(id, ""));
         }
         if let Some(directory) = directory {
-            let dumps = format!("{}/dump", directory.trim_end_matches('/'));
+            let subdirectory = storage.and_then(backup_subdirectory).unwrap_or("dump");
+            let dumps = format!("{}/{subdirectory}", directory.trim_end_matches('/'));
             times.extend(self.logged_backup(id, &format!("'{dumps}/")));
             for archive in archive_names::finished_archives(self.list(&dumps)?, kind, id) {
                 times.extend(archive_names::time_as_utc(archive).map(seconds_of));
@@ -407,6 +408,12 @@ impl<'a> BackupSearch<'a> {
     }
 }
 
+/// Where the storage keeps its backups, if the administrator has chosen that.
+fn backup_subdirectory(storage: &Storage) -> Option<&str> {
+    let mut overrides = storage.properties.get("content-dirs")?.split(',');
+    overrides.find_map(|it| Some(it.strip_prefix("backup=")?.trim_matches('/')))
+}
+
 fn storage_of(job: &JobOptions) -> &str {
     job.get("storage").map_or(DEFAULT_STORAGE, String::as_str)
 }
@@ -449,8 +456,8 @@ mod tests {
     #[test]
     fn a_backup_on_one_storage_does_not_settle_another_also_in_a_record_of_0_3_0() {
         let tree = Tree::from_text(
-            "/etc/pve/storage.cfg = dir: near\\n\tpath /near\\n\\ndir: far\\n\tpath /far\n\
-             /var/log/vzdump/qemu-101.log = creating archive '/near/dump/x.vma'\\nFinished Backup of VM 101\n",
+            "/etc/pve/storage.cfg = dir: near\\n\tpath /near\\n\tcontent-dirs backup=own\\n\\ndir: far\\n\tpath /far\n\
+             /var/log/vzdump/qemu-101.log = creating archive '/near/own/x.vma'\\nFinished Backup of VM 101\n",
         );
         let runner = Fake::default().prints("date", "2026-01-16T04:00:00Z\n");
         let system = System::new(tree.root(), &runner);

@@ -7,6 +7,7 @@ use anyhow::Result;
 use cias_host::clock;
 use cias_host::system::{Sysroot, System};
 use cias_platform::cluster::liveness;
+use cias_platform::guests::config;
 use cias_platform::pmxcfs;
 use cias_status_page::promises::Problem;
 use cias_status_page::readings::Reading;
@@ -16,8 +17,10 @@ use super::redundancy::expects_failover;
 use super::{Check, Outcome, ProbedNode, pending, warning};
 use crate::cluster::peers;
 use crate::master::elector::view::ElectorView;
+use crate::master::guests::moves;
 use crate::master::guests::outlook::{self, Fate, GuestOutlook, ObstacleKind, name_guests};
 use crate::status::guests::{predict, survival_of};
+use crate::status::health::acknowledged;
 
 /// Below `/etc/pve`: the ids of the guests that would have restarted at some time.
 const PROTECTED_GUESTS_FILE: &str = "priv/cias/health/protected.json";
@@ -50,6 +53,8 @@ impl Check for Survival {
         let answers = guests.iter().map(|it| (it.id, survival_of(&it.fate)));
         Reading::now(SurvivalReading(answers.collect())).publish(root)?;
 
+        withdraw_acknowledgements(root, &guests)?;
+
         let members = peers::all(root)?;
         let view = ElectorView::read_fresh(root);
         let is_reachable = |name| view.as_ref().is_none_or(|view| view.is_reachable(name));
@@ -69,6 +74,29 @@ impl Check for Survival {
     }
 }
 
+/// An accepted warning ends with its cause, so that the guest's next loss of protection is reported,
+/// and so is a new guest with its id.
+fn withdraw_acknowledgements(root: &Sysroot, guests: &[GuestOutlook]) -> Result<()> {
+    let mut ended = BTreeSet::new();
+    for problem in acknowledged::read(root)? {
+        let Some(Ok(id)) = problem.strip_prefix("failover:").map(str::parse::<u32>) else {
+            continue;
+        };
+        let has_ended = match guests.iter().find(|it| it.id == id) {
+            Some(guest) => guest.fate == Fate::Restarts,
+            // A guest that is being moved or restored is on no node for a moment.
+            None => moves::find(root, id)?.is_none() && config::find_guest(root, id)?.is_none(),
+        };
+        if has_ended {
+            ended.insert(problem);
+        }
+    }
+    if ended.is_empty() || !liveness::is_writable(root) {
+        return Ok(());
+    }
+    acknowledged::write(root, &(&acknowledged::read(root)? - &ended))
+}
+
 /// Forgets destroyed guests, and adds those that would restart now if it `may_add`.
 fn record_protected(
     root: &Sysroot,
@@ -76,7 +104,11 @@ fn record_protected(
     may_add: bool,
 ) -> Result<BTreeSet<u32>> {
     let file = pmxcfs::path(PROTECTED_GUESTS_FILE);
-    let recorded: BTreeSet<u32> = root.try_read_json(&file)?.unwrap_or_default();
+    let recorded: BTreeSet<u32> = match root.try_read_json(&file) {
+        // A damaged record is replaced.
+        Err(error) if error.is::<serde_json::Error>() => BTreeSet::new(),
+        read => read?.unwrap_or_default(),
+    };
     let protected: BTreeSet<u32> = guests
         .iter()
         .filter(|it| recorded.contains(&it.id) || (may_add && it.fate == Fate::Restarts))
@@ -188,6 +220,23 @@ mod tests {
         let mut problems = probe.problems(guests, facts, Duration::from_secs(seconds));
         problems.retain(|it| it.state.needs_attention());
         problems.into_iter().map(|it| it.id).collect()
+    }
+
+    #[test]
+    fn an_acknowledgement_ends_when_its_guest_is_protected_or_destroyed() {
+        let tree = Tree::from_text("/run/cias/\n");
+        let root = tree.root();
+        cias_host::testing::cluster::join(tree.path(), "a", 1, &[("a", 1)]);
+        let ids = ["failover:101", "failover:102", "failover:103", "memory"];
+        acknowledged::write(&root, &ids.map(str::to_owned).into()).unwrap();
+        let mut guests = [101, 102].map(|id| guest(id, ObstacleKind::Setting));
+        guests[1].fate = Fate::Restarts;
+
+        withdraw_acknowledgements(&root, &guests).unwrap();
+        assert_eq!(
+            Vec::from_iter(acknowledged::read(&root).unwrap()),
+            ["failover:101", "memory"]
+        );
     }
 
     #[test]
