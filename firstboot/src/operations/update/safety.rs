@@ -42,7 +42,6 @@ const HARMLESS: &[&str] = &[
     "webhook",
     "gateway-login",
     // Settings, and what a reboot or the update itself repairs.
-    "stopped",
     "stopped-services",
     "barriers",
     "disk-driver",
@@ -71,7 +70,7 @@ const HARMLESS_AS_WARNING: [&str; 5] = [
 ];
 
 /// If one of these appears during the update, the new packages may be the cause.
-const HARMLESS_IF_KNOWN: [&str; 4] = ["crashed", "ha-error", "restart", "gateway"];
+const HARMLESS_IF_KNOWN: [&str; 5] = ["stopped", "crashed", "ha-error", "restart", "gateway"];
 
 /// Whether an update has to wait for the end of `problem`. It began with the `known` ids.
 pub(super) fn is_obstacle(
