@@ -96,6 +96,7 @@ pub mod cias {
     pub const MIGRATION_NETWORK: &str = "/etc/pve/priv/cias/migration-network";
     pub const MAILED_EXPIRIES: &str = "/etc/pve/priv/cias/mailed-expiries";
     pub const MAILED_SITE_PROBLEMS: &str = "/etc/pve/priv/cias/health/mailed.json";
+    pub const MORE_SITE_PROBLEMS: &str = "/etc/pve/priv/cias/health/mailed-more.json";
     pub const ACKNOWLEDGED_WARNINGS: &str = "/etc/pve/priv/cias/health/acknowledged";
     pub const OWED_BACKUPS_DIR: &str = "/etc/pve/priv/cias/health/backups";
     pub const CHUNKSERVER_AUTH: &str = "/etc/pve/priv/cias/chunkserver-auth";

@@ -105,6 +105,10 @@ pub trait InitSystem: Sync {
     /// started again. Empty where init does not know.
     fn failed_services(&self, system: &System) -> Result<Vec<String>>;
 
+    /// Whether a daemon of Proxmox VE is down, and not about to start. False for one of the
+    /// [`Self::failed_services`].
+    fn is_daemon_stopped(&self, system: &System, service: &str) -> Result<bool>;
+
     /// The services whose start has begun and not ended.
     fn starting_services(&self, system: &System) -> Result<Vec<String>>;
 

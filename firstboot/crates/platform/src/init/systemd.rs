@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use cias_host::clock;
 use cias_host::runner::{Command, Output};
 use cias_host::system::{Sysroot, System};
@@ -162,6 +162,13 @@ impl InitSystem for Systemd {
         Ok(services)
     }
 
+    fn is_daemon_stopped(&self, system: &System, service: &str) -> Result<bool> {
+        if unit_state(system, service)? != "inactive" {
+            return Ok(false);
+        }
+        Ok(service != SCHEDULER_SERVICE || unit_state(system, GUESTS_SERVICE)? != "activating")
+    }
+
     fn starting_services(&self, system: &System) -> Result<Vec<String>> {
         services_in_state(system, "activating")
     }
@@ -204,6 +211,17 @@ fn services_in_state(system: &System, state: &str) -> Result<Vec<String>> {
         .filter_map(|line| line.split_whitespace().next()?.strip_suffix(".service"))
         .map(str::to_owned)
         .collect())
+}
+
+fn unit_state(system: &System, service: &str) -> Result<String> {
+    let output = system.runner.output(&systemctl("is-active", service))?;
+    let state = output.stdout.trim();
+    ensure!(
+        output.code == 0 || !state.is_empty(),
+        "asking systemd about {service}: {}",
+        output.failure()
+    );
+    Ok(state.to_owned())
 }
 
 fn systemctl(verb: &str, service: &str) -> Command {

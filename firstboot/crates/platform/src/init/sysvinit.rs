@@ -149,6 +149,15 @@ impl InitSystem for SysVInit {
         Ok(Vec::new())
     }
 
+    fn is_daemon_stopped(&self, system: &System, service: &str) -> Result<bool> {
+        let root = &system.root;
+        // The two proxies keep their pid files in a directory of their user.
+        let runs = ["/var/run", "/var/run/pveproxy"].iter().any(|directory| {
+            root.is_process_running(&format!("{directory}/{service}.pid"), service)
+        });
+        Ok(!runs && root.try_exists(&format!("/usr/bin/{service}"))?)
+    }
+
     fn print_log(&self) -> Option<Command> {
         None
     }

@@ -9,7 +9,8 @@ use anyhow::{Context, Result};
 use cias_host::system::Sysroot;
 use cias_host::{files, wait};
 use cias_platform::cluster::liveness;
-use cias_platform::pmxcfs::{self, cias::MAILED_SITE_PROBLEMS};
+use cias_platform::pmxcfs;
+use cias_platform::pmxcfs::cias::{MAILED_SITE_PROBLEMS, MORE_SITE_PROBLEMS};
 use cias_status_page::promises::Problem;
 use serde::{Deserialize, Serialize};
 
@@ -17,10 +18,8 @@ use crate::status::health::probes::Scope;
 
 const MAILED_NODE_PROBLEMS: &str = "/var/lib/cias/mailed-problems.json";
 
-/// A Master of release 0.3.0 would call the problems of any probe but [`OLD_SITE_PROBES`] resolved,
-/// so those have a file that it does not read.
-const MORE_SITE_PROBLEMS: &str = "/etc/pve/priv/cias/health/mailed-more.json";
-
+/// A Master of release 0.3.0 would call the problems of any other probe resolved, so those are in
+/// [`MORE_SITE_PROBLEMS`], which it does not read.
 const OLD_SITE_PROBES: [&str; 7] = [
     "moosefs",
     "votes",

@@ -1,23 +1,20 @@
 //! Whether the daemons of Proxmox VE run. Guests go on without them, so a stopped one is easily
 //! missed. The cluster stack, ha-manager and units that have failed have checks of their own.
 
-use anyhow::{Result, ensure};
-use cias_host::runner::Command;
+use anyhow::Result;
 use cias_host::system::System;
-use cias_platform::{Platform, init};
+use cias_platform::init;
 
 use super::{Outcome, ProbedNode, pending, warning};
 
 pub(super) const SERVICES_PROBE: &str = "stopped-services";
-
-const SCHEDULER: &str = "pvescheduler";
 
 /// Each service, and what fails without it.
 const SERVICES: [(&str, &str); 6] = [
     ("pvedaemon", "nobody can log in to its web interface or API"),
     ("pveproxy", "its web interface and API do not answer"),
     ("pvestatd", "the web interface shows no state of its guests"),
-    (SCHEDULER, "no backup or replication job starts there"),
+    ("pvescheduler", "no backup or replication job starts there"),
     ("qmeventd", "VMs that shut down are not cleaned up"),
     ("spiceproxy", "SPICE consoles do not open"),
 ];
@@ -27,7 +24,7 @@ pub(super) fn check(system: &System, node: &ProbedNode) -> Result<Outcome> {
     let mut problems = Vec::new();
     for (service, effect) in SERVICES {
         // An administrator who has disabled a service does not want it.
-        if !init::is_enabled(root, service) || !is_stopped(system, service)? {
+        if !init::is_enabled(root, service) || !init::of(root).is_daemon_stopped(system, service)? {
             continue;
         }
         if node.is_setting_up || init::is_shutting_down(root) {
@@ -42,36 +39,6 @@ pub(super) fn check(system: &System, node: &ProbedNode) -> Result<Outcome> {
         );
     }
     Ok(Some(problems))
-}
-
-fn is_stopped(system: &System, service: &str) -> Result<bool> {
-    let root = &system.root;
-    if Platform::of(root) == Platform::Pve3 {
-        // The two proxies keep their pid files in a directory of their user.
-        let runs = ["/var/run", "/var/run/pveproxy"].iter().any(|directory| {
-            root.is_process_running(&format!("{directory}/{service}.pid"), service)
-        });
-        return Ok(!runs && root.try_exists(&format!("/usr/bin/{service}"))?);
-    }
-
-    if unit_state(system, service)? != "inactive" {
-        return Ok(false);
-    }
-    // After a boot, the scheduler waits until all guests have started.
-    Ok(service != SCHEDULER || unit_state(system, "pve-guests")? != "activating")
-}
-
-fn unit_state(system: &System, service: &str) -> Result<String> {
-    let output = system
-        .runner
-        .output(&Command::new("systemctl").args(["is-active", service]))?;
-    let state = output.stdout.trim();
-    ensure!(
-        output.code == 0 || !state.is_empty(),
-        "asking systemd about {service}: {}",
-        output.failure()
-    );
-    Ok(state.to_owned())
 }
 
 #[cfg(test)]
