@@ -85,6 +85,7 @@ fn a_guests_settings_decide_on_each_platform() {
         ),
         ("hostpci0: 01:00.0", "stays-down PCI", "stays-down hostpci0"),
         ("startup: order=1", "restarts", "stays-down startup"),
+        ("usb0: spice,usb3=1", "restarts", "restarts"),
         ("serial0: socket", "restarts", "restarts"),
         ("memory: 7168", "restarts", "restarts"),
         ("memory: 7169", "stays-down memory", "may-stay-down memory"),

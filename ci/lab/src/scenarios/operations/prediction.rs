@@ -92,6 +92,8 @@ pub(super) fn run(rack: &mut Rack) -> Result<()> {
         })?;
     }
 
+    // ha-manager may have acted on a stop only now.
+    let prediction = rack.retry(|| read_settled_prediction(rack, observer, victim))?;
     rack.sync_disks()?;
     rack.servers[victim].power_off()?;
     let predicted = with_outcome(&prediction, "restarts");

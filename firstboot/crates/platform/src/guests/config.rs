@@ -362,7 +362,11 @@ impl GuestConfig {
                 .filter_map(|disk| disk.path.clone())
                 .collect(),
             passthrough_keys: devices
-                .filter(|(_, value)| *value != "spice")
+                .filter(|(_, value)| {
+                    !value
+                        .split(',')
+                        .any(|it| matches!(it, "spice" | "host=spice"))
+                })
                 .map(|(key, _)| (*key).to_owned())
                 .collect(),
             is_bound_to_node: numbered_settings(&["hostpci", "virtiofs", "dev"])

@@ -9,6 +9,7 @@ pub mod host;
 pub mod list;
 pub mod local;
 pub mod lvm;
+pub mod power_tasks;
 pub mod presence;
 pub mod settings;
 mod task_log;

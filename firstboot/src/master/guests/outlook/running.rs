@@ -9,7 +9,7 @@ use cias_election::master::guest_lease::Heartbeat;
 use cias_host::system::Sysroot;
 use cias_platform::cluster::liveness;
 use cias_platform::guests::config::GuestConfig;
-use cias_platform::guests::local;
+use cias_platform::guests::{GuestKind, local};
 use cias_platform::pmxcfs;
 
 use crate::master::elector::view::ElectorView;
@@ -27,6 +27,10 @@ impl RunningGuests {
             .and_then(|view| last_heartbeat(view, node))
             .map(|heartbeat| {
                 let mut vms = heartbeat.guests.clone();
+                // This node's own heartbeat may lag behind a start.
+                if view.is_some_and(|view| view.status.name == node) {
+                    vms.extend(local::guests_with_processes(root, GuestKind::Vm));
+                }
                 vms.retain(|id| heartbeat.fencing_class(*id) != FencingClass::BackupOnly);
                 vms
             });

@@ -6,21 +6,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Result;
-use cias_host::system::{Sysroot, System};
-use cias_host::{clock, files};
+use cias_host::clock;
+use cias_host::system::System;
+use cias_platform::guests::power_tasks::{PowerTask, TASKS_DIR, last_tasks};
 use cias_platform::guests::{GuestKind, commands, local};
 
 use super::{Check, Outcome, ProbedNode, pending, warning};
 use crate::services::gateway;
-
-/// Proxmox VE's lists of this node's tasks (docs/dev/facts-pve-9.md 7).
-const TASK_LISTS: [&str; 3] = ["index.1", "index", "active"];
-const TASKS_DIR: &str = "/var/log/pve/tasks";
-
-/// The tasks that leave a guest off on purpose, without `qm` or `vz`. A VM's migration is `qmigrate`.
-const STOP_TASKS: [&str; 9] = [
-    "create", "destroy", "igrate", "migrate", "restore", "rollback", "shutdown", "stop", "suspend",
-];
 
 /// How long a guest's processes may outlast the task that stops them.
 const EXIT_SECONDS: u64 = 10;
@@ -78,57 +70,6 @@ impl Check for CrashedGuests {
         }
         Ok((!guests.is_empty()).then_some(problems))
     }
-}
-
-/// A task that starts or stops a guest. Times are Unix times.
-struct PowerTask {
-    guest: u32,
-    is_start: bool,
-    started_at: u64,
-    /// The process's start in ticks since the boot, which orders the tasks of one second.
-    ticks: u64,
-    ended_at: Option<u64>,
-}
-
-impl PowerTask {
-    /// A line is `UPID:NODE:PID:TICKS:START:NAME:ID:USER: END STATUS`. In the list `active`, one digit
-    /// comes before the end.
-    fn parse(line: &str) -> Option<Self> {
-        let hex = |text| u64::from_str_radix(text, 16).ok();
-        let ["UPID", _, _, ticks, start, name, guest, _, rest] =
-            line.splitn(9, ':').collect::<Vec<_>>()[..]
-        else {
-            return None;
-        };
-        let action = name.strip_prefix("qm").or(name.strip_prefix("vz"))?;
-        if action != "start" && !STOP_TASKS.contains(&action) {
-            return None;
-        }
-        Some(Self {
-            guest: guest.parse().ok()?,
-            is_start: action == "start",
-            started_at: hex(start)?,
-            ticks: hex(ticks)?,
-            ended_at: rest.split(' ').find(|word| word.len() > 1).and_then(hex),
-        })
-    }
-}
-
-/// Each guest's last task since the boot.
-fn last_tasks(root: &Sysroot) -> Result<BTreeMap<u32, PowerTask>> {
-    let mut tasks = Vec::new();
-    for list in TASK_LISTS {
-        let text = files::read_editable(&root.path(&format!("{TASKS_DIR}/{list}")))?;
-        tasks.extend(
-            text.unwrap_or_default()
-                .lines()
-                .filter_map(PowerTask::parse),
-        );
-    }
-    let booted_at = clock::unix_now().saturating_sub(clock::monotonic().as_secs());
-    tasks.retain(|task| task.started_at >= booted_at);
-    tasks.sort_by_key(|task| (task.started_at, task.ticks));
-    Ok(tasks.into_iter().map(|task| (task.guest, task)).collect())
 }
 
 /// The lists forget old tasks, and a guest may outlive a shutdown, so `last_running` counts too.
