@@ -175,7 +175,12 @@ fn watch_the_master_die(rack: &Rack, browser: &Browser) -> Result<()> {
     wait_for_text(rack, browser, "#events ol.steps li", "clients write again")?;
     let headline = format!("{} is unreachable", NODE_NAMES[0]);
     wait_for_text(rack, browser, "#health[data-level=error] h1", &headline)?;
-    wait_for_text(rack, browser, "#findings li", "103 stays down")?;
+    let fate_of_local_guest = if rack.has_ha_manager() {
+        "103 stays down"
+    } else {
+        "103 needs a restore"
+    };
+    wait_for_text(rack, browser, "#findings li", fate_of_local_guest)?;
     wait_for_text(rack, browser, "#findings li", "104 restart")?;
     wait_for_text(rack, browser, "#promise-writes[data-state=ok]", "ok")?;
     for text in ["unknown", "cias remove"] {
