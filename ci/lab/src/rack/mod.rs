@@ -97,8 +97,7 @@ fn decides_storage_access(site: &DocumentMut) -> bool {
 
 /// Whether the doctor's `line` names guests that no healthy cluster of `count` nodes can protect.
 fn is_limit_of_failover(line: &str, count: usize) -> bool {
-    line.contains("an OpenVZ container cannot be fenced")
-        || (count < 3 && line.contains("needs three votes"))
+    count < 3 && line.contains("needs three votes")
 }
 
 /// Servers on one segment.

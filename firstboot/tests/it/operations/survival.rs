@@ -158,7 +158,7 @@ fn the_other_nodes_must_be_able_to_go_on() {
 }
 
 #[test]
-fn a_container_that_was_started_by_hand_is_named_with_what_to_change() {
+fn a_container_that_nobody_restarts_is_named_with_what_to_change() {
     let node = pve9_master(&[Alive, Alive], "");
     node.put("etc/pve/nodes/b/lxc/110.conf", "rootfs: a_mfs:110/a.raw\n");
     assert_predicts(&node, "stays-off");
@@ -166,6 +166,10 @@ fn a_container_that_was_started_by_hand_is_named_with_what_to_change() {
     node.put("etc/pve/nodes/b/cias-containers.json", "[110]");
     let line = "guest 110 would stay down if its node failed: \"Start at boot\" is off; turn that option on";
     assert_prints(&node, "status", 0, &[line]);
+
+    let node = master(&[Alive, Alive], "");
+    node.put("etc/pve/nodes/b/openvz/110.conf", "ONBOOT=\"yes\"\n");
+    assert_predicts(&node, "stays-down OpenVZ");
 }
 
 #[test]

@@ -43,7 +43,10 @@ const LXC_LINES: [&str; 3] = [
     "lxc.mount.entry: /dev/dri dev/dri none bind",
 ];
 
-const PREPARE_NODE: &str = "ip link add vmbr7 type bridge && for storage in /var/lib/vz /mnt/mfs/a; do \
+const ADD_BRIDGE: &str =
+    "ip link add vmbr7 type bridge && ln -s /sys/.kernel/class/net/vmbr7 /sys/class/net";
+
+const ADD_CD_IMAGES: &str = "for storage in /var/lib/vz /mnt/mfs/a; do \
     mkdir -p $storage/template/iso && : >$storage/template/iso/drivers.iso; done";
 
 /// The id that `start_shared_container` uses.
@@ -77,7 +80,7 @@ pub(super) fn run(rack: &mut Rack) -> Result<()> {
         &["would restart", "would stay down"],
     )?;
     ensure!(
-        prediction.len() == changes.len() + 1,
+        prediction.len() == changes.len() + usize::from(rack.has_ha_manager()),
         "a guest is missing in {prediction:?}"
     );
     for id in with_outcome(&prediction, "stays-down") {
@@ -138,8 +141,14 @@ fn draw_changes(rack: &Rack, rng: &mut Rng) -> BTreeMap<u32, String> {
 /// The VMs are changed once they are protected.
 fn create_guests(rack: &Rack, index: usize, changes: &BTreeMap<u32, String>) -> Result<()> {
     let server = &rack.servers[index];
-    server.run(PREPARE_NODE)?;
-    server.run(rack.shell().start_shared_container)?;
+    server.run(ADD_CD_IMAGES)?;
+    // The lab's kernel has no table of OpenVZ containers, so those never count as running.
+    if rack.has_ha_manager() {
+        server.run(rack.shell().start_shared_container)?;
+    } else {
+        server.run(ADD_BRIDGE)?;
+        rack.wait_on(index, "grep vmbr7 /etc/pve/local/cias-bridges.json")?;
+    }
     for id in changes.keys() {
         let define = define_guest_command(*id, "a_mfs", "-name idle");
         let images = format!("/var/lib/vz/images/{id}");
@@ -147,7 +156,6 @@ fn create_guests(rack: &Rack, index: usize, changes: &BTreeMap<u32, String>) -> 
             "{define} && mkdir -p {images} && : >{images}/local.raw && qm start {id}"
         ))?;
     }
-    rack.wait_on(index, "grep vmbr7 /etc/pve/local/cias-bridges.json")?;
 
     for (id, change) in changes {
         rack.wait_until_guest_protected(*id)?;
