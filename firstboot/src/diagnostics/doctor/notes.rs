@@ -14,11 +14,7 @@ use crate::services::recovery::settings::RecoveryRecord;
 use crate::status::health::probes::Pace;
 
 pub(super) fn collect(root: &Sysroot, pace: Pace) -> Vec<String> {
-    [
-        unprotected_writes(root, pace),
-        kept_chunks(root, pace),
-    ]
-    .concat()
+    [unprotected_writes(root, pace), kept_chunks(root, pace)].concat()
 }
 
 /// A note until the administrator has accepted a recovery.
