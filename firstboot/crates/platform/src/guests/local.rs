@@ -239,6 +239,12 @@ pub fn guests_with_processes(root: &Sysroot, kind: GuestKind) -> BTreeSet<u32> {
     }
 }
 
+/// Whether a guest that [`guests_with_processes`] leaves out is known to be off. For `OpenVZ` that
+/// takes the kernel's table of containers.
+pub fn can_see_processes(root: &Sysroot, kind: GuestKind) -> bool {
+    kind != GuestKind::OpenVz || root.read_trimmed(RUNNING_CONTAINERS).is_some()
+}
+
 /// The containers that have processes on this node, of the kind that the platform has.
 pub fn containers_with_processes(root: &Sysroot) -> BTreeSet<u32> {
     guests_with_processes(root, host::of(root).container_kind())

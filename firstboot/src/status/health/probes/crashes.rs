@@ -39,7 +39,14 @@ impl Check for CrashedGuests {
         self.last_running
             .retain(|id, _| guests.iter().any(|it| it.id == *id));
 
-        let running = GuestKind::ALL.map(|kind| local::guests_with_processes(root, kind));
+        let mut running = BTreeSet::new();
+        for kind in GuestKind::ALL {
+            if local::can_see_processes(root, kind) {
+                running.extend(local::guests_with_processes(root, kind));
+            } else if guests.iter().any(|it| it.kind == kind) {
+                running.extend(local::running_guests(system, kind)?);
+            }
+        }
         let tasks = last_tasks(root)?;
         let reported_before = std::mem::take(&mut self.reported);
         let mut problems = Vec::new();
@@ -50,7 +57,7 @@ impl Check for CrashedGuests {
                 if !reported_before.contains(&id) {
                     continue;
                 }
-            } else if running.iter().any(|ids| ids.contains(&id)) {
+            } else if running.contains(&id) {
                 self.last_running.insert(id, now);
                 continue;
             } else if !is_meant_to_run(tasks.get(&id), self.last_running.get(&id).copied()) {
