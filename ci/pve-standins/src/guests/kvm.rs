@@ -7,6 +7,7 @@
 //! all its disks: see [`traced`]. With `-S` it does nothing until it gets the signal
 //! [`RESUME_SIGNAL`].
 
+mod disk;
 mod qmp;
 mod sibling;
 mod traced;

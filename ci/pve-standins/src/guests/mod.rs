@@ -25,6 +25,7 @@ use nix::unistd::Pid;
 use crate::db::vm::{self, GuestKind};
 use crate::failure::die;
 use crate::host::Host;
+use crate::pve9::rbd;
 use crate::{etc_pve, pvesm};
 
 /// How long `qm stop` waits between SIGTERM and SIGKILL.
@@ -155,6 +156,12 @@ impl Guest {
         self.record_task(host, "start");
         let config = self.config();
         for drive in config.drives().filter(config::Drive::has_file) {
+            if let Ok(path) = pvesm::volume_path(host, drive.volume)
+                && rbd::is_image(&path)
+            {
+                rbd::require_readable(host, &path)?;
+                continue;
+            }
             if let Some((storage, _)) = drive.volume.split_once(':') {
                 pvesm::create_storage_path(host, storage)?;
             }

@@ -6,7 +6,7 @@
 //!   corosync's tools for the members and the quorum.
 //! - All RSA keys have 2048 bits, and times are UTC.
 //! - There is no API daemon, so `pvecm add` joins only by ssh, and no scheduler runs backup jobs.
-//! - A guest is a process that runs no system. Volumes exist only on storages with a directory.
+//! - A guest is a process that runs no system. Volumes exist only in directories and on Ceph.
 //! - Options that the stand-ins lack are refused like unknown ones, and none can be abbreviated.
 
 pub mod corosync_conf;
@@ -20,6 +20,7 @@ mod pvecm;
 mod pvesh;
 mod pvesm;
 mod pveum;
+pub mod rbd;
 mod sections;
 pub mod storage;
 

@@ -8,7 +8,7 @@ use anyhow::{Context, Result, bail, ensure};
 
 use super::options::Options;
 use super::sections::{self, Section};
-use super::{lock, storage};
+use super::{lock, rbd, storage};
 use crate::args::Args;
 use crate::host::Host;
 use crate::pvesm::schema::{split_list, validation_error};
@@ -17,10 +17,10 @@ use crate::pvesm::{activate, volume_path};
 /// The options that `set` can change.
 const CHANGEABLE: &str = "content disable? format is_mountpoint max-protected-backups mkdir? \
     create-base-path? create-subdirs? nodes options preallocation prune-backups shared? \
-    domain fingerprint namespace password port smbversion sparse? subdir username";
+    domain fingerprint krbd? namespace password port smbversion sparse? subdir username";
 
 /// Each type with its fixed and its optional properties.
-const TYPES: [(&str, &str, &str); 5] = [
+const TYPES: [(&str, &str, &str); 6] = [
     (
         "cifs",
         "path server share",
@@ -33,6 +33,7 @@ const TYPES: [(&str, &str, &str); 5] = [
         "datastore server",
         "fingerprint max-protected-backups namespace password port prune-backups username",
     ),
+    (rbd::TYPE, "pool", "krbd"),
     ("zfspool", "pool", "sparse"),
 ];
 
@@ -220,7 +221,9 @@ fn add(host: &Host, mut options: Options) -> Result<()> {
             "storage ID '{}' already defined",
             new.id
         );
-        if activate::is_enabled(host, &new) {
+        if new.kind == rbd::TYPE {
+            rbd::copy_keyring(host, &new)?;
+        } else if activate::is_enabled(host, &new) {
             storage::activate(host, &new)?;
         }
         write_password(host, &new, &password)?;
@@ -256,6 +259,14 @@ fn set(host: &Host, mut options: Options) -> Result<()> {
     })
 }
 
+fn usage(host: &Host, storage: &Section) -> Result<Option<[u64; 3]>> {
+    if storage.kind == rbd::TYPE {
+        return rbd::usage(host, storage);
+    }
+    storage::activate(host, storage)?;
+    activate::disk_usage(host, storage)
+}
+
 #[expect(
     clippy::cast_precision_loss,
     reason = "a percentage, computed as Proxmox does"
@@ -279,9 +290,7 @@ fn print_status(host: &Host, options: &Options) -> Result<()> {
     let mut rows = vec![header.map(str::to_owned)];
     for storage in &storages {
         let (status, space) = if activate::is_enabled(host, storage) {
-            let space = storage::activate(host, storage)
-                .and_then(|_| activate::disk_usage(host, storage))
-                .inspect_err(|error| eprintln!("{error:#}"));
+            let space = usage(host, storage).inspect_err(|error| eprintln!("{error:#}"));
             match space {
                 Ok(Some(space)) => ("active", space),
                 _ => ("inactive", [0; 3]),

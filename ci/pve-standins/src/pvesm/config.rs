@@ -35,7 +35,7 @@ impl Storage {
 
     /// Whether all nodes can reach the storage.
     pub fn is_shared(&self) -> bool {
-        ["cifs", "nfs", "pbs"].contains(&self.kind.as_str()) || self.is_set("shared")
+        ["cifs", "nfs", "pbs", "rbd"].contains(&self.kind.as_str()) || self.is_set("shared")
     }
 
     /// A new storage with `values`, which the caller has validated.

@@ -282,6 +282,12 @@ pub fn volume_path(host: &Host, volume: &str) -> Result<PathBuf> {
     let Some((id, name)) = volume.split_once(':') else {
         return Ok(host.path(volume));
     };
+    if Platform::current() == Platform::Pve9
+        && let Ok(storage) = pve9::storage::find(host, id)
+        && storage.kind == pve9::rbd::TYPE
+    {
+        return Ok(pve9::rbd::image_path(&storage, name));
+    }
     let subdirectory = if name.starts_with("iso/") {
         "template"
     } else {

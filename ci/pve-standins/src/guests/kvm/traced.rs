@@ -16,11 +16,12 @@
 
 use std::fmt::Write as _;
 use std::fs::File;
-use std::io::{ErrorKind, Read, Write};
-use std::os::unix::fs::FileExt;
+use std::io::Write;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result};
+
+use super::disk::Disk;
 
 const BLOCK_SIZE: usize = 64;
 
@@ -73,23 +74,23 @@ fn unix_millis() -> u128 {
 fn write_blocks(trace: &TraceFile, node: &str, paths: &[String]) -> Result<()> {
     let mut disks = Vec::new();
     for (index, path) in paths.iter().enumerate() {
-        let (file, writers) = open_disk(path).with_context(|| format!("reading {path}"))?;
+        let (disk, writers) = open_disk(path).with_context(|| format!("reading {path}"))?;
         let mut event = format!("opened {index} {path}");
         for blocks in writers.chunk_by(|one, next| one == next) {
             write!(event, " {}:{}", blocks[0], blocks.len())?;
         }
         trace.record(&event);
-        disks.push((file, writers.len()));
+        disks.push((disk, writers.len()));
     }
 
     loop {
-        for (index, (file, number)) in disks.iter_mut().enumerate() {
+        for (index, (disk, number)) in disks.iter_mut().enumerate() {
             let text = format!(
                 "block {} {index} {number} {} {node}",
                 trace.guest, trace.run_id
             );
             let block = format!("{text:width$.width$}\n", width = BLOCK_SIZE - 1);
-            write_block(file, *number, &block)
+            disk.write((*number * BLOCK_SIZE) as u64, block.as_bytes())
                 .with_context(|| format!("writing {}", paths[index]))?;
             trace.record(&format!("wrote {index} {number}"));
             *number += 1;
@@ -99,10 +100,8 @@ fn write_blocks(trace: &TraceFile, node: &str, paths: &[String]) -> Result<()> {
 }
 
 /// The disk, and the run that wrote each of its blocks, up to the last one.
-fn open_disk(path: &str) -> Result<(File, Vec<u128>)> {
-    let mut file = File::options().read(true).write(true).open(path)?;
-    let mut content = Vec::new();
-    file.read_to_end(&mut content)?;
+fn open_disk(path: &str) -> Result<(Disk, Vec<u128>)> {
+    let (disk, content) = Disk::open(path)?;
 
     let writer = |block| str::from_utf8(block).ok()?.split(' ').nth(4)?.parse().ok();
     let mut writers: Vec<u128> = content
@@ -112,18 +111,5 @@ fn open_disk(path: &str) -> Result<(File, Vec<u128>)> {
     while writers.last() == Some(&0) {
         writers.pop();
     }
-    Ok((file, writers))
-}
-
-/// Like QEMU, waits while the host's disk is full, and passes any other error on to the guest.
-fn write_block(file: &File, number: usize, block: &str) -> std::io::Result<()> {
-    loop {
-        let written = file.write_all_at(block.as_bytes(), (number * BLOCK_SIZE) as u64);
-        match written.and_then(|()| file.sync_all()) {
-            Err(error) if error.kind() == ErrorKind::StorageFull => {
-                std::thread::sleep(WRITE_INTERVAL);
-            }
-            result => return result,
-        }
-    }
+    Ok((disk, writers))
 }

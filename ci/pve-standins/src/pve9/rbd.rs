@@ -1,0 +1,59 @@
+//! A stand-in for the storages on a Ceph of the same cluster. Read in the source. Their images are
+//! made with `rbd create`, and can be neither backed up nor freed.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result, ensure};
+use serde_json::Value;
+
+use super::sections::Section;
+use crate::etc_pve;
+use crate::host::Host;
+
+pub const TYPE: &str = "rbd";
+
+const KEY_DIRECTORY: &str = "/etc/pve/priv/ceph";
+
+/// Gives a new storage a copy of the administrator's key.
+pub fn copy_keyring(host: &Host, storage: &Section) -> Result<()> {
+    let key = std::fs::read(host.path("/etc/pve/priv/ceph.client.admin.keyring"))
+        .context("Ceph admin keyring not found")?;
+    let directory = host.path(KEY_DIRECTORY);
+    std::fs::create_dir_all(&directory)?;
+    etc_pve::write(&directory.join(format!("{}.keyring", storage.id)), &key)
+}
+
+/// What QEMU calls an image.
+pub fn image_path(storage: &Section, image: &str) -> PathBuf {
+    let pool = storage.value("pool");
+    let keyring = format!("{KEY_DIRECTORY}/{}.keyring", storage.id);
+    format!("rbd:{pool}/{image}:conf=/etc/pve/ceph.conf:id=admin:keyring={keyring}").into()
+}
+
+pub fn is_image(path: &Path) -> bool {
+    path.to_string_lossy().starts_with("rbd:")
+}
+
+/// A VM does not start unless QEMU opens its image within half a minute.
+pub fn require_readable(host: &Host, path: &Path) -> Result<()> {
+    let path = path.to_string_lossy();
+    host.run_quietly("timeout", &["30", "qemu-img", "info", "-f", "raw", &path])
+        .with_context(|| format!("start failed: QEMU could not open {path}"))
+}
+
+/// The pool's total, used and free bytes; `None` if there is no such pool.
+pub fn usage(host: &Host, storage: &Section) -> Result<Option<[u64; 3]>> {
+    let mut command = host.command("timeout");
+    command.args("20 ceph --conf /etc/pve/ceph.conf df --format json".split(' '));
+    let output = command.output().context("running ceph")?;
+    ensure!(output.status.success(), "got timeout");
+
+    let report: Value = serde_json::from_slice(&output.stdout)?;
+    let mut pools = report["pools"].as_array().into_iter().flatten();
+    let pool = pools.find(|pool| pool["name"] == storage.value("pool"));
+    Ok(pool.and_then(|pool| {
+        let used = pool["stats"]["stored"].as_u64()?;
+        let free = pool["stats"]["max_avail"].as_u64()?;
+        Some([used + free, used, free])
+    }))
+}
