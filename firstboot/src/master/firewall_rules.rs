@@ -4,6 +4,7 @@
 use anyhow::Result;
 use cias_gateway::GATEWAY_SERVICE_PORT;
 use cias_host::system::Sysroot;
+use cias_platform::ceph::CephConf;
 use cias_platform::cluster::liveness;
 use cias_platform::network::pve_firewall::Traffic;
 use cias_platform::network::pve_firewall_rules::{self, AcceptRule};
@@ -20,13 +21,42 @@ const MOOSEFS_TRAFFIC: Traffic = Traffic::Tcp(MASTER_METALOGGER_PORT..=CHUNKSERV
 /// SSH, and the ports of migrations without a tunnel. Proxmox VE opens them only to the LAN.
 const MIGRATION_TRAFFIC: [Traffic; 2] = [port(22), Traffic::Tcp(60000..=60050)];
 
+/// The two ports of a monitor, and those of the other daemons, as in Proxmox's macro `Ceph`.
+const CEPH_TRAFFIC: [Traffic; 3] = [port(3300), port(6789), Traffic::Tcp(6800..=7300)];
+
 /// Does nothing unless this node is the Master, and has quorum.
 pub(crate) fn update(root: &Sysroot) -> Result<()> {
     let role = journal::read(root)?.and_then(|state| state.role);
     if !MasterRole::of(root, role).is_master() || !liveness::is_writable(root) {
         return Ok(());
     }
-    pve_firewall_rules::update(root, &wanted_rules(&installed::load(root)?))
+    let site = installed::load(root)?;
+    let mut rules = wanted_rules(&site);
+    rules.extend(ceph_rules(root, &site)?);
+    pve_firewall_rules::update(root, &rules)
+}
+
+/// The rules for the site's Ceph, or for one that the administrator has set up.
+pub(crate) fn ceph_rules(root: &Sysroot, site: &Site) -> Result<Vec<AcceptRule>> {
+    let mut networks = match CephConf::read(root)? {
+        Some(conf) => conf.networks(),
+        None if site.ceph.enable => Vec::new(),
+        None => return Ok(Vec::new()),
+    };
+    if networks.is_empty() {
+        networks.push(site.ceph_network());
+    }
+    networks.sort_by_key(|network| (network.base, network.prefix));
+    networks.dedup();
+
+    let rules_for = |network| {
+        CEPH_TRAFFIC.map(|traffic| AcceptRule {
+            traffic,
+            source: Some(network),
+            purpose: "Ceph",
+        })
+    };
+    Ok(networks.into_iter().flat_map(rules_for).collect())
 }
 
 const fn port(number: u16) -> Traffic {
@@ -132,6 +162,27 @@ mod tests {
         rules.retain(|rule| rule.source == site.networks[0].subnet);
         let opened: Vec<_> = rules.iter().map(|rule| rule.traffic.to_string()).collect();
         assert_eq!(opened, ["ICMP", "TCP 22", "TCP 60000:60050"]);
+    }
+
+    #[test]
+    fn each_network_in_an_administrators_ceph_conf_is_opened_once() {
+        let tree = Tree::from_text("/etc/pve/local -> nodes/n\n");
+        let opened = || -> Vec<String> {
+            let rules = ceph_rules(&tree.root(), &example_with("")).unwrap();
+            rules
+                .iter()
+                .map(|rule| format!("{} {}", rule.source.unwrap(), rule.traffic))
+                .collect()
+        };
+        assert!(opened().is_empty());
+
+        let conf = "[global]\n\tcluster network = 192.0.2.7/24, 10.1.0.0/16\n\tpublic_network = 192.0.2.0/24\n";
+        std::fs::write(tree.root().path("/etc/pve/ceph.conf"), conf).unwrap();
+        assert_eq!(
+            opened().join(", "),
+            "10.1.0.0/16 TCP 3300, 10.1.0.0/16 TCP 6789, 10.1.0.0/16 TCP 6800:7300, \
+             192.0.2.0/24 TCP 3300, 192.0.2.0/24 TCP 6789, 192.0.2.0/24 TCP 6800:7300"
+        );
     }
 
     #[test]

@@ -8,9 +8,12 @@ use cias_host::failpoint::{Precaution, is_left_out};
 use cias_host::files;
 use cias_host::system::System;
 use cias_host::wait::Wait;
+use cias_platform::ceph;
 
 use super::elector::shutdown::must_wait_before_power_off;
 use super::elector::view::ElectorView;
+use crate::ceph::noout;
+use crate::cluster::peers;
 
 /// This file exists while `cias end-services` waits for the failover manager to fetch the final
 /// metadata, or to hand it to the other nodes.
@@ -25,6 +28,18 @@ const VOTER_REMOVAL_TIMEOUT: Duration = Duration::from_secs(45);
 /// How much longer a node waits in a shutdown of the whole site, where another node may still be
 /// shutting guests down.
 const SITE_SHUTDOWN_TIMEOUT: Duration = Duration::from_mins(4);
+
+/// In a shutdown of the whole site, keeps Ceph from replacing the copies of a node that is slow to
+/// start again. Each node does it for all, because the last one may find the monitors gone.
+pub(super) fn set_ceph_noout(system: &System) -> Result<()> {
+    // The shutdown of a site without Ceph must not depend on `/etc/pve`.
+    if !is_site_shutdown(system) || !ceph::has_local_osds(&system.root) {
+        return Ok(());
+    }
+    let peers = peers::all(&system.root)?;
+    let nodes: Vec<&str> = peers.iter().map(|peer| peer.name.as_str()).collect();
+    noout::set(system, &nodes)
+}
 
 /// Waits until this node is removed from the voter set, so that the others keep their majority
 /// while it is off. The election daemon asks for that as soon as the node's services have stopped.

@@ -16,6 +16,7 @@ use super::report::OperationReport;
 use super::request::{self, RemovalNotice};
 use super::watch::power;
 use super::{disarm, drain, maintenance, user_storage};
+use crate::ceph::removal::NodeRemoval;
 use crate::cluster::enrol::keys::CLUSTER_AUTHORIZED_KEYS;
 use crate::cluster::peers::{self, ClusterPeer};
 use crate::cluster::{database, remote, root_keys};
@@ -51,7 +52,7 @@ pub fn run(
         }
     } else {
         require_others_can_carry_on(local_node)?;
-        user_storage::require_node_unused(local_node, name)?;
+        let ceph = user_storage::plan_removal(local_node, name, false)?;
         require_no_copies_set_aside(local_node)?;
         if confirmation != Confirmation::DryRun {
             evacuate::finish_earlier_moves(local_node)?;
@@ -61,12 +62,14 @@ pub fn run(
         drain_plan.follow_ups.extend(end_of_failover(local_node)?);
         let mut plan = evacuation.plan.clone();
         plan.append(drain_plan.clone());
+        plan.steps
+            .extend(ceph.iter().flat_map(NodeRemoval::describe));
         plan.append(last_step);
         if !confirm(confirmation, &plan, name)? {
             return Ok(plan);
         }
 
-        let done = hand_everything_over(local_node, &evacuation, drain_plan)?;
+        let done = hand_everything_over(local_node, &evacuation, drain_plan, ceph.as_ref())?;
         let notice = RemovalNotice {
             name: name.clone(),
             extra_recipient,
@@ -157,11 +160,12 @@ fn require_others_can_carry_on(local_node: &LocalNode) -> Result<()> {
     Ok(())
 }
 
-/// Moves guests, role and chunks to other nodes, and stops `MooseFS` on this one.
+/// Moves guests, role and data to other nodes, and stops `MooseFS` on this one.
 fn hand_everything_over(
     local_node: &LocalNode,
     evacuation: &Evacuation,
     drain_plan: OperationReport,
+    ceph: Option<&NodeRemoval>,
 ) -> Result<OperationReport> {
     maintenance::mark_in_maintenance(
         local_node,
@@ -173,6 +177,9 @@ fn hand_everything_over(
     ha_manager::begin_maintenance(local_node.system, &local_node.identity.name)?;
 
     drain::run(local_node)?;
+    if let Some(removal) = ceph {
+        done.steps.push(removal.run(local_node.system)?);
+    }
     // The drain may take hours, in which guests or the Master's role may have come here. No plan
     // has shown those guests, so they stop the command.
     require_no_copies_set_aside(local_node)?;

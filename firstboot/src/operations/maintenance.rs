@@ -13,6 +13,7 @@ use super::local_node::{Confirmation, LocalNode, confirm};
 use super::report::OperationReport;
 use super::request::{self, PlannedMigration};
 use super::{coordinator, last_copies, moving, stopped_guests, user_storage};
+use crate::ceph::{noout, removal};
 use crate::cluster::peers::{self, ClusterPeer};
 use crate::master::guests::ha_manager;
 use crate::services::moosefs::conf::DRAIN_MARKER;
@@ -39,12 +40,18 @@ pub(super) fn mark_in_maintenance(
     )?;
     durability::sync_pmxcfs(local_node.root)?;
     local_node.refresh_peers()?;
+    if let Err(error) = noout::set(local_node.system, &[name]) {
+        log::warn!("the Master sets noout on the OSDs of {name} once it can: {error:#}");
+    }
     Ok(())
 }
 
 fn clear_maintenance_mark(local_node: &LocalNode, name: &str) -> Result<()> {
     files::remove(&local_node.root.path(&peers::maintenance_marker(name)))?;
     local_node.refresh_peers()?;
+    if let Err(error) = noout::clear(local_node.system, name, false) {
+        log::warn!("the Master clears noout from the OSDs of {name} once it can: {error:#}");
+    }
     Ok(())
 }
 
@@ -111,7 +118,10 @@ pub(super) fn evacuate_this_node(
     let name = &local_node.identity.name;
     let mut done = OperationReport::default();
     if !is_forced {
-        user_storage::require_ceph_can_spare_this_node(local_node)?;
+        user_storage::require_ceph_can_spare_this_node(
+            local_node,
+            confirmation == Confirmation::DryRun,
+        )?;
     }
     if confirmation != Confirmation::DryRun {
         evacuate::finish_earlier_moves(local_node)?;
@@ -137,7 +147,7 @@ pub(super) fn evacuate_this_node(
     // A node of release 0.3.0 may have begun its own maintenance meanwhile, and counted on this node's copies.
     let is_new = |other: &String| other != name && !marked_before.contains(other);
     if !is_forced && nodes_in_maintenance(local_node)?.iter().any(is_new) {
-        let rechecked = user_storage::require_ceph_can_spare_this_node(local_node)
+        let rechecked = user_storage::require_ceph_can_spare_this_node(local_node, false)
             .and_then(|()| last_copies::ensure_copied(local_node));
         if rechecked.is_err() && !marked_before.contains(name) {
             clear_maintenance_mark(local_node, name)?;
@@ -153,7 +163,8 @@ pub(super) fn evacuate_this_node(
 
     // The moves may have taken long, and a write goes on with one copy if the other is away.
     if has_moved && !is_forced {
-        let has_copied = last_copies::ensure_copied(local_node)
+        let has_copied = user_storage::require_ceph_can_spare_this_node(local_node, false)
+            .and_then(|()| last_copies::ensure_copied(local_node))
             .with_context(|| format!("{name} has handed over its work, but must stay on until `cias maintenance on` succeeds"))?;
         if has_copied && !done.steps.contains(&copied_line) {
             done.steps.push(copied_line);
@@ -182,8 +193,11 @@ pub(crate) fn end(
     let mut done = OperationReport::default();
 
     let is_dry_run = confirmation == Confirmation::DryRun;
-    if !is_dry_run && name == local_node.identity.name && root.try_exists(DRAIN_MARKER)? {
-        last_copies::end_drain(local_node)?;
+    if !is_dry_run && name == local_node.identity.name {
+        removal::cancel_drain(local_node.system)?;
+        if root.try_exists(DRAIN_MARKER)? {
+            last_copies::end_drain(local_node)?;
+        }
     }
     let is_reachable = local_node.wait_for_master()?.is_reachable(&name);
     if !is_dry_run {

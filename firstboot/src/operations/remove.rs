@@ -1,7 +1,7 @@
 //! `cias remove`: takes a node out of the cluster for good. The Master does it, as only it changes
 //! the ledger.
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use cias_election::founder::ledger::{LedgerEntry, LedgerState};
 use cias_guests::Plan;
 use cias_host::system::Sysroot;
@@ -16,6 +16,7 @@ use super::local_node::{
 use super::report::OperationReport;
 use super::request::{self, LeaveOptions, RemovalNotice, ShownRemoval};
 use super::{stranded, user_storage};
+use crate::ceph::removal::NodeRemoval;
 use crate::cluster::enrol::{returning, store};
 use crate::cluster::ledger_store;
 use crate::cluster::networks::links;
@@ -44,8 +45,8 @@ pub fn run(
 
     if state != LedgerState::Retired {
         links::refuse_if_online(local_node.root, |node| node == name)?;
-        user_storage::require_node_unused(local_node, name)?;
     }
+    let ceph = plan_for_ceph(local_node, &entry)?;
     let (guests, mut plan) = stranded::plan(local_node, name)?;
     if state == LedgerState::Retired {
         plan.steps.push(format!(
@@ -63,11 +64,35 @@ pub fn run(
                 .extend(super::leave::end_of_failover(local_node)?);
         }
     }
+    plan.steps
+        .extend(ceph.iter().flat_map(NodeRemoval::describe));
     if !confirm(confirmation, &plan, name)? {
         return Ok(plan);
     }
     forget::require_not_rejoining(&ledger_store::read(local_node.root)?, &entry)?;
-    ask_master(local_node, name, guests)
+    let mut done = ask_master(local_node, name, guests)?;
+
+    // A purge cannot be undone, so it waits until the Master has made sure that the node is dead.
+    if let Some(removal) = ceph {
+        let line = removal.run(local_node.system).with_context(|| {
+            format!(
+                "{name} is out of the cluster but still in Ceph, and `cias remove {name}` goes on"
+            )
+        })?;
+        done.steps.push(line);
+    }
+    Ok(done)
+}
+
+/// A retired node may still be in the site's Ceph, unless its name now stands for another server.
+fn plan_for_ceph(local_node: &LocalNode, entry: &LedgerEntry) -> Result<Option<NodeRemoval>> {
+    let name = &entry.identity.name;
+    if entry.state == LedgerState::Retired
+        && (!local_node.site.ceph.enable || forget::is_configured(local_node.root, name)?)
+    {
+        return Ok(None);
+    }
+    user_storage::plan_removal(local_node, name, true)
 }
 
 /// Has the Master remove the dead node `name`, with this plan for its `guests`.

@@ -8,9 +8,9 @@ use cias_host::system::{Sysroot, System};
 use serde::{Deserialize, Serialize};
 
 use crate::release::{self, Support};
-use crate::{Platform, init};
+use crate::{Platform, ceph, init};
 
-/// All that apt and dpkg print during [`full_upgrade`].
+/// All that apt and dpkg print during an installation.
 const APT_LOG: &str = "/var/log/cias/apt.log";
 
 /// For a download or an installation.
@@ -57,7 +57,7 @@ impl PackageChange {
                     release::supported(root)
                 ))
             }
-            _ => None,
+            version => ceph::packages::objection(root, name, version.as_deref()),
         }
     }
 }
@@ -130,10 +130,7 @@ pub fn download(system: &System) -> Result<()> {
 /// kept.
 pub fn full_upgrade(system: &System) -> Result<()> {
     let root = &system.root;
-    // After a power cut apt does not begin without this. It may fail for a package that apt is about
-    // to replace, so only apt's exit code counts.
-    let configure = Command::new("dpkg").args(["--force-confold", "--configure", "--pending"]);
-    system.runner.output(&unattended(root, &configure))?;
+    configure_pending(system)?;
 
     let upgrade = full_upgrade_command(&["--yes", "-o", "Dpkg::Options::=--force-confold"]);
     let output = system.runner.output(&unattended(root, &upgrade))?;
@@ -141,6 +138,43 @@ pub fn full_upgrade(system: &System) -> Result<()> {
         output.code == 0,
         "`apt-get full-upgrade` has failed ({}): {APT_LOG} shows why",
         output.failure()
+    );
+    Ok(())
+}
+
+/// After a power cut apt does not begin without this. It may fail for a package that apt is about to
+/// replace, so only apt's exit code counts.
+fn configure_pending(system: &System) -> Result<()> {
+    let configure = Command::new("dpkg").args(["--force-confold", "--configure", "--pending"]);
+    system
+        .runner
+        .output(&unattended(&system.root, &configure))?;
+    Ok(())
+}
+
+/// Runs an `installer` that calls `apt-get install`, which refuses while an interrupted run has left
+/// dependencies unmet.
+pub(crate) fn install_with(system: &System, installer: &Command) -> Result<()> {
+    let root = &system.root;
+    configure_pending(system)?;
+    let repair = Command::new("apt-get")
+        .args(["--yes", "--no-remove", "--fix-broken", "install"])
+        .args(["-o", "Dpkg::Options::=--force-confold"]);
+    system.runner.output(&unattended(root, &repair))?;
+
+    let read_log = || root.read_text(APT_LOG).unwrap_or_default();
+    let earlier_lines = read_log().lines().count();
+    let output = system.runner.output(&unattended(root, installer))?;
+    let is_cause = |line: &&str| line.starts_with("E: ") || line.starts_with("W: Failed");
+    ensure!(
+        output.code == 0,
+        "`{}` has failed ({}): {APT_LOG} shows more",
+        installer.line(),
+        read_log()
+            .lines()
+            .skip(earlier_lines)
+            .find(is_cause)
+            .unwrap_or(&output.failure())
     );
     Ok(())
 }

@@ -78,6 +78,8 @@ pub mod cias {
     pub const RETURNING_DIR: &str = "/etc/pve/priv/cias/returning";
     /// One marker for each node that is in maintenance.
     pub const MAINTENANCE_DIR: &str = "/etc/pve/priv/cias/maintenance";
+    /// For each node, the OSDs on which CIAS has set `noout`.
+    pub const CEPH_NOOUT_DIR: &str = "/etc/pve/priv/cias/ceph-noout";
     pub const PENDING_REMOVALS: &str = "/etc/pve/priv/cias/going";
     pub const REMOVED_NODES_DIR: &str = "/etc/pve/priv/cias/removed";
     pub(crate) const LIVENESS_PROBE: &str = "/etc/pve/priv/cias/liveness/probe";
@@ -130,6 +132,14 @@ pub mod cias {
     /// The runs on `node` of the hooks that run once per node.
     pub fn node_hooks(node: &str) -> String {
         super::node_file(node, "cias-hooks.json")
+    }
+
+    /// How far CIAS has set Ceph up.
+    pub const CEPH_SETUP: &str = "/etc/pve/priv/cias/ceph.json";
+
+    /// The part of `node` in that setup.
+    pub fn node_ceph(node: &str) -> String {
+        super::node_file(node, "cias-ceph.json")
     }
 
     /// The status that `node` publishes.

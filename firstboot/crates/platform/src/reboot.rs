@@ -5,6 +5,8 @@ use cias_host::files;
 use cias_host::runner::Command;
 use cias_host::system::Sysroot;
 
+use crate::ceph;
+
 /// Debian's packages ask for a reboot with this file. Proxmox's kernels do not.
 const REBOOT_REQUIRED: &str = "/run/reboot-required";
 
@@ -19,6 +21,11 @@ pub fn reason(root: &Sysroot) -> Result<Option<String>> {
         if running != default {
             return Ok(Some(format!("it runs kernel {running}, not {default}")));
         }
+    }
+    if let Some(daemon) = ceph::packages::outdated_daemon(root) {
+        return Ok(Some(format!(
+            "its {daemon} still runs the program of an earlier package"
+        )));
     }
     let is_requested = root.try_exists(REBOOT_REQUIRED)?;
     Ok(is_requested.then(|| format!("a package has created {REBOOT_REQUIRED}")))

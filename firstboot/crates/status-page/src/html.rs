@@ -127,6 +127,7 @@ impl HtmlRenderer {
             findings => snapshot.findings,
             election => snapshot.election,
             storage => snapshot.storage,
+            ceph => snapshot.ceph,
             links => snapshot.links,
             sources => snapshot.sources,
             totals => Totals::of(snapshot),

@@ -36,6 +36,7 @@ impl Display for Metrics<'_> {
         if is_master {
             write_promises(writer, snapshot)?;
             write_storage(writer, snapshot)?;
+            write_ceph(writer, snapshot)?;
             write_nodes(writer, snapshot)?;
             write_disks(writer, snapshot)?;
             write_guests(writer, snapshot)?;
@@ -134,6 +135,7 @@ fn write_sources(writer: &mut GaugeWriter, snapshot: &Snapshot, is_master: bool)
     if is_master {
         named.extend([
             ("storage", sources.storage),
+            ("ceph", sources.ceph),
             ("backups", sources.backups),
             ("doctor", sources.doctor),
         ]);
@@ -190,6 +192,27 @@ fn write_election(writer: &mut GaugeWriter, snapshot: &Snapshot) -> fmt::Result 
         )?;
     }
     Ok(())
+}
+
+fn write_ceph(writer: &mut GaugeWriter, snapshot: &Snapshot) -> fmt::Result {
+    let Some(ceph) = &snapshot.ceph else {
+        return Ok(());
+    };
+
+    writer.single("ceph_size_bytes", "Size of Ceph.", ceph.size_bytes)?;
+    writer.single("ceph_free_bytes", "Free space in Ceph.", ceph.free_bytes)?;
+    writer.single(
+        "ceph_usable_bytes",
+        "Data that still fits into Ceph.",
+        ceph.usable_bytes,
+    )?;
+    writer.single("ceph_osds", "OSDs of Ceph.", ceph.osds)?;
+    writer.single("ceph_osds_up", "OSDs that are up.", ceph.osds_up)?;
+    writer.single(
+        "ceph_unclean_groups",
+        "Placement groups that are not clean.",
+        ceph.unclean_groups,
+    )
 }
 
 fn write_storage(writer: &mut GaugeWriter, snapshot: &Snapshot) -> fmt::Result {

@@ -19,7 +19,7 @@ use crate::readings::{
     BackupsReading, ClusterReading, DisksReading, DoctorReading, ElectionReading, EventsReading,
     NodeReading, PageSettings, Reading, monotonic_ms,
 };
-use crate::snapshot::{Event, Storage};
+use crate::snapshot::{CephStorage, Event, Storage};
 use crate::survival::SurvivalReading;
 use crate::timeline::merge_events;
 
@@ -59,6 +59,7 @@ pub(crate) struct NodeReport {
     cluster_probes: BTreeSet<String>,
     survival: Option<Reading<SurvivalReading>>,
     storage: Option<Reading<Storage>>,
+    ceph: Option<Reading<CephStorage>>,
     backups: Option<Reading<BackupsReading>>,
     doctor: Option<Reading<DoctorReading>>,
     events: Vec<Event>,
@@ -83,6 +84,7 @@ impl NodeReport {
             cluster_probes,
             survival: Reading::read_last(root),
             storage: Reading::read_last(root),
+            ceph: Reading::read_last(root),
             backups: Reading::read_last(root),
             doctor: Reading::read_last(root),
             events: events.map(|events| events.value.0).unwrap_or_default(),
@@ -105,6 +107,7 @@ pub(crate) struct Reports {
     pub(crate) nodes: BTreeMap<String, ReportedNode>,
     pub(crate) survival: Option<Reading<SurvivalReading>>,
     pub(crate) storage: Option<Reading<Storage>>,
+    pub(crate) ceph: Option<Reading<CephStorage>>,
     pub(crate) backups: Option<Reading<BackupsReading>>,
     pub(crate) doctor: Option<Reading<DoctorReading>>,
     pub(crate) timeline: Vec<Event>,
@@ -116,6 +119,7 @@ impl Reports {
         let shift_ms = monotonic_ms().saturating_sub(report.now_ms);
         keep_newer(&mut self.survival, shifted(report.survival, shift_ms));
         keep_newer(&mut self.storage, shifted(report.storage, shift_ms));
+        keep_newer(&mut self.ceph, shifted(report.ceph, shift_ms));
         keep_newer(&mut self.backups, shifted(report.backups, shift_ms));
         keep_newer(&mut self.doctor, shifted(report.doctor, shift_ms));
         merge_events(&mut self.timeline, report.events);
@@ -357,6 +361,7 @@ mod tests {
                     ..Storage::default()
                 },
             }),
+            ceph: None,
             backups: None,
             doctor: None,
             events: Vec::new(),

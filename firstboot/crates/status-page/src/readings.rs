@@ -12,7 +12,9 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::promises::HealthReading;
-use crate::snapshot::{Disk, Election, Event, Finding, Freshness, GuestType, Link, Setup, Storage};
+use crate::snapshot::{
+    CephStorage, Disk, Election, Event, Finding, Freshness, GuestType, Link, Setup, Storage,
+};
 use crate::survival::SurvivalReading;
 
 /// Every user may read this directory, so no reading may hold a secret.
@@ -205,6 +207,7 @@ published! {
     GuestsReading: "guests.json", Duration::from_mins(1);
     SurvivalReading: "survival.json", Duration::from_mins(1);
     Storage: "storage.json", Duration::from_mins(1);
+    CephStorage: "ceph.json", Duration::from_secs(90);
     BackupsReading: "backups.json", Duration::from_mins(20);
     DoctorReading: "doctor.json", Duration::from_mins(20);
     EventsReading: "events.json", Duration::MAX;

@@ -3,6 +3,7 @@
 //! Fields and the values of enumerations may be added within a version. Times are Unix times, in
 //! seconds unless the name ends with `_ms`. `docs/reference/metrics.md` describes each field.
 
+use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
 use serde::{Deserialize, Serialize};
@@ -30,6 +31,8 @@ pub struct Snapshot {
     pub election: Election,
     /// `None` until a Master has reported on `MooseFS`.
     pub storage: Option<Storage>,
+    /// `None` until a Master has reported on Ceph.
+    pub ceph: Option<CephStorage>,
     pub guests: Vec<Guest>,
     /// The newest first.
     pub events: Vec<Event>,
@@ -232,6 +235,28 @@ pub struct Storage {
     pub missing_chunks: u64,
 }
 
+/// Ceph, as its manager sees it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CephStorage {
+    /// Of all OSDs together. Each copy takes its own space.
+    pub size_bytes: u64,
+    pub free_bytes: u64,
+    /// How much more data fits, with all its copies.
+    pub usable_bytes: u64,
+    pub osds: usize,
+    pub osds_up: usize,
+    /// Placement groups that lack a copy, or are on the move.
+    pub unclean_groups: u64,
+    pub pools: Vec<CephPool>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CephPool {
+    pub name: String,
+    /// The failure of any one of these may block the pool.
+    pub needed_nodes: BTreeSet<String>,
+}
+
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Guest {
     pub id: u32,
@@ -319,6 +344,7 @@ pub struct Sources {
     pub nodes: Option<Freshness>,
     pub guests: Option<Freshness>,
     pub storage: Option<Freshness>,
+    pub ceph: Option<Freshness>,
     pub backups: Option<Freshness>,
     pub doctor: Option<Freshness>,
 }

@@ -98,6 +98,14 @@ impl Screen {
         if let Some(storage) = &snapshot.storage {
             self.add_plain(format!("MooseFS  {}", describe_storage(storage)));
         }
+        if let Some(ceph) = &snapshot.ceph {
+            self.add_plain(format!(
+                "Ceph     space for {} of data, {} of {} OSDs up",
+                bytes(ceph.usable_bytes),
+                ceph.osds_up,
+                ceph.osds
+            ));
+        }
 
         let mut counts = vec![thousands(snapshot.guests.len() as u64)];
         for state in GuestState::ALL {

@@ -60,8 +60,11 @@ const HARMLESS: &[&str] = &[
     "maintenance",
 ];
 
-/// Space that is running short is harmless, unlike a file system that is full or unreadable.
-const HARMLESS_AS_WARNING: [&str; 5] = [
+/// Space that is running short is harmless, unlike a file system that is full or unreadable. So
+/// are those of Ceph's warnings that concern neither its daemons nor its copies.
+const HARMLESS_AS_WARNING: [&str; 7] = [
+    "ceph-check",
+    "ceph-space",
     "space",
     "data-space",
     "thin-pool",

@@ -3,6 +3,8 @@
 //!
 //! Stand-in: plain files replace the running cluster and the election daemon's view.
 
+mod ceph;
+mod ceph_site;
 mod commands;
 mod exclusion;
 mod hooks;

@@ -18,7 +18,7 @@ const LRM_STATUS: &str = "etc/pve/nodes/b/lrm_status";
 const NO_MOOSEFS: &str = "[moosefs]\nenable = false\n";
 
 /// Runs VM 101 on the node `b`, with a shared disk and `more` settings, as an HA resource of CIAS.
-fn with_vm(node: Node, more: &str) -> Node {
+pub(super) fn with_vm(node: Node, more: &str) -> Node {
     node.put(
         CONFIG,
         format!("onboot: 1\nvirtio0: a_mfs:101/a.raw\n{more}\n"),
@@ -56,7 +56,7 @@ fn manager_status(state: &str, age_seconds: u64) -> String {
 }
 
 /// `wanted` is the first guest's outcome, and after a space a part of its cause.
-fn assert_predicts(node: &Node, wanted: &str) {
+pub(super) fn assert_predicts(node: &Node, wanted: &str) {
     let (stdout, _) = node.assert_exit(0, &["status", "--json"]);
     let status: Value = serde_json::from_str(&stdout).unwrap();
     let found = &status["guests"][0]["failover"];

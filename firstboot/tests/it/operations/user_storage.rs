@@ -20,6 +20,8 @@ const CEPH: &str = r#"shift 2; case $* in
         echo; echo '{"nodes":[{"id":-1,"name":"default","type":"root","children":[-2,-3]},
             {"id":-2,"name":"a","type":"host","children":[3]},{"id":3,"name":"osd.3","type":"osd"},
             {"id":-3,"name":"b","type":"host","children":[4]},{"id":4,"name":"osd.4","type":"osd"}],"stray":[]}' ;;
+    'status --format json') /bin/cat $ROOT/status.json ;;
+    'mgr dump --format json') echo '{"active_name":"a","standbys":[{"name":"b"}]}' ;;
     health) test -e $ROOT/degraded && echo 'HEALTH_WARN 1 osds down' || echo HEALTH_OK ;;
     'mon ok-to-stop '?) ;;
     'mon ok-to-stop '*) echo "Error EBUSY: not enough monitors would be available (1) after stopping mons [$3,$4]" >&2; exit 16 ;;
@@ -39,6 +41,10 @@ fn masters_with_ceph() -> [Node; 2] {
     );
     let new = pve9_master(&others, "");
     new.put("etc/pve/ceph.conf", "[global]\n\tmon_host = 10.254.0.1\n");
+    new.put(
+        "status.json",
+        include_str!("../../fixtures/ceph/status.json"),
+    );
 
     for node in [&old, &new] {
         node.stub("ceph", Some(CEPH));

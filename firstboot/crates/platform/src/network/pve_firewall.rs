@@ -176,13 +176,23 @@ struct Rule<'a> {
 
 impl<'a> Rule<'a> {
     /// `None` for a rule of the other direction, a disabled one, which begins with `|`, and one
-    /// with a macro such as `SSH(ACCEPT)`, none of which has our ports.
+    /// with a macro such as `SSH(ACCEPT)`. Of the macros, only `Ceph` has ports of ours.
     fn parse(line: &'a str, direction: Direction) -> Option<Self> {
         let words: Vec<&str> = line.split_whitespace().collect();
         let [kind, action, options @ ..] = &words[..] else {
             return None;
         };
-        if !kind.eq_ignore_ascii_case(direction.as_str()) || action.contains('(') {
+        if !kind.eq_ignore_ascii_case(direction.as_str()) {
+            return None;
+        }
+        if action.eq_ignore_ascii_case("Ceph(ACCEPT)") {
+            return Some(Self {
+                action: "ACCEPT",
+                protocol: Some("tcp"),
+                ports: Some("3300,6789,6800:7300"),
+            });
+        }
+        if action.contains('(') {
             return None;
         }
 
@@ -241,6 +251,16 @@ mod tests {
         assert_eq!(dropped("[RULES]\nIN DROP\n", ON), None);
         assert_eq!(dropped("[OPTIONS]\nenable: 0\n", ""), None);
         assert_eq!(dropped(ON, "[OPTIONS]\nenable: 0\n"), None);
+    }
+
+    #[test]
+    fn the_macro_for_ceph_opens_only_its_ports() {
+        let tree = Tree::from_text("/etc/pve/local -> nodes/n\n");
+        let rules = format!("{ON}[RULES]\nIN Ceph(ACCEPT) -source 10.0.0.0/8\n");
+        put(&tree.root().path("/etc/pve/firewall/cluster.fw"), rules);
+        let firewall = PveFirewall::read(&tree.root(), "n").unwrap().unwrap();
+        assert!(!firewall.drops(Direction::In, &Traffic::Tcp(6800..=7300)));
+        assert!(firewall.drops(Direction::In, &Traffic::Tcp(7322..=7322)));
     }
 
     #[test]

@@ -74,6 +74,7 @@ impl Inputs {
             nodes,
             election,
             storage: self.reports.storage.map(|reading| reading.value),
+            ceph: self.reports.ceph.map(|reading| reading.value),
             guests,
             events: self.reports.timeline,
             links: self.settings.links,
@@ -140,6 +141,7 @@ impl Inputs {
             nodes: self.cluster.as_ref().map(Reading::freshness),
             guests: self.guests.as_ref().map(Reading::freshness),
             storage: self.reports.storage.as_ref().map(Reading::freshness),
+            ceph: self.reports.ceph.as_ref().map(Reading::freshness),
             backups: self.reports.backups.as_ref().map(Reading::freshness),
             doctor: self.reports.doctor.as_ref().map(Reading::freshness),
         }

@@ -112,6 +112,7 @@ impl<'a> Forecast<'a> {
         }
 
         let mut fates = self.restarter.fates_by_copies(&movable);
+        fates.extend(self.restarter.fates_by_ceph(node, &movable)?);
         fates.extend(self.restarter.fates_by_state(node, &movable)?);
         fates.extend(self.fates_by_placement(node, movable));
         for outlook in &mut outlooks {

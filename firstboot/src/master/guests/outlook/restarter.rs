@@ -17,6 +17,8 @@ use cias_platform::guests::ha::{self, HaResource};
 use cias_platform::pmxcfs;
 use cias_platform::storage::MOOSEFS_MOUNT_POINT;
 use cias_site::Site;
+use cias_status_page::readings::Reading;
+use cias_status_page::snapshot::CephStorage;
 use serde_json::Value;
 
 use super::ObstacleKind::{self, Circumstance, Setting, Unarmed};
@@ -137,6 +139,42 @@ impl<'a> Restarter<'a> {
             })
             .map(|it| (it.config.id, Fate::Uncertain(obstacle.clone())))
             .collect()
+    }
+
+    /// The fates of those `guests` whose pool in Ceph would block without their `node`. Only the
+    /// Master asks Ceph.
+    pub(super) fn fates_by_ceph(
+        &self,
+        node: &str,
+        guests: &[Guest],
+    ) -> Result<BTreeMap<u32, Fate>> {
+        let Some(ceph) = Reading::<CephStorage>::read_last(self.root).filter(Reading::is_fresh)
+        else {
+            return Ok(BTreeMap::new());
+        };
+        let mut pools = ceph.value.pools;
+        pools.retain(|pool| pool.needed_nodes.contains(node));
+        let mut blocked = cias_platform::guests::config::read_storages(self.root)?;
+        blocked.retain(|_, storage| {
+            // A storage with monitors of its own belongs to another Ceph.
+            let is_ours = storage.kind == "rbd" && !storage.properties.contains_key("monhost");
+            let pool = storage.properties.get("pool").map_or("rbd", String::as_str);
+            is_ours && pools.iter().any(|it| it.name == pool)
+        });
+
+        let obstacle = Obstacle::new(
+            Circumstance,
+            format!("Ceph has too few copies or monitors without {node}"),
+            "see `ceph status`",
+        );
+        let mut fates = BTreeMap::new();
+        for Guest { config, .. } in guests {
+            let mut storages = config.volumes.iter().filter_map(|it| it.storage.as_ref());
+            if storages.any(|name| blocked.contains_key(name)) {
+                fates.insert(config.id, Fate::Uncertain(obstacle.clone()));
+            }
+        }
+        Ok(fates)
     }
 
     /// Why ha-manager does not take the guest to certain nodes, by their names.

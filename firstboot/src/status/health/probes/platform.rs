@@ -10,7 +10,7 @@ use cias_platform::{init, network};
 use cias_status_page::problem::{FindingKind, Problem};
 
 use super::{Outcome, ProbedNode};
-use crate::master::firewall_rules::needed_traffic;
+use crate::master::firewall_rules::{ceph_rules, needed_traffic};
 
 /// A newer release of a known series is only a warning of `cias status`: nothing is wrong with it.
 #[expect(clippy::unnecessary_wraps, reason = "the signature of every probe")]
@@ -54,17 +54,22 @@ pub(super) fn check_firewall(system: &System, node: &ProbedNode) -> Result<Outco
         return Ok(Some(Vec::new()));
     };
 
+    let lan = node.site.network.lan;
+    let mut needed = Vec::new();
+    for (traffic, purpose) in needed_traffic(&node.site) {
+        needed.push((traffic, purpose, lan));
+    }
+    for rule in ceph_rules(&system.root, &node.site)? {
+        needed.push((rule.traffic, rule.purpose, rule.source.unwrap_or(lan)));
+    }
+
     let mut dropped = Vec::new();
     let mut commands = Vec::new();
-    for (traffic, purpose) in needed_traffic(&node.site) {
+    for (traffic, purpose, source) in needed {
         for direction in [Direction::In, Direction::Out] {
             if firewall.drops(direction, &traffic) {
                 dropped.push(format!("{traffic} ({purpose})"));
-                commands.push(pve_firewall::accept_command(
-                    direction,
-                    &traffic,
-                    node.site.network.lan,
-                ));
+                commands.push(pve_firewall::accept_command(direction, &traffic, source));
             }
         }
     }

@@ -1,0 +1,284 @@
+//! Makes Ceph's daemons on this node, and its pool, with Proxmox's own commands.
+//!
+//! `pveceph` refuses to repeat what it has half done, so these functions clear that away first.
+
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use cias_host::runner::Command;
+use cias_host::system::{Sysroot, System};
+use cias_host::{clock, files};
+use cias_site::Network;
+use cias_site::ceph::CephRelease;
+use serde::Deserialize;
+
+use super::{CEPH_CONF, CephConf, Osd, OsdId, run};
+use crate::init::{self, ServiceAction};
+use crate::packages::{DPKG_STATUS_FILE, parse_status};
+use crate::{apt, pmxcfs};
+
+const COMMAND_TIMEOUT: Duration = Duration::from_mins(10);
+
+const DAEMON_PACKAGES: [&str; 4] = ["ceph-mon", "ceph-mgr", "ceph-osd", "ceph-volume"];
+
+/// While this file exists, Proxmox VE counts Ceph as not installed.
+const INSTALL_FLAG: &str = "/run/pve-ceph-install-flag";
+
+const APT_SOURCES: &str = "/etc/apt/sources.list.d/ceph.sources";
+
+const ADMIN_KEYRING: &str = "/etc/pve/priv/ceph.client.admin.keyring";
+const MONITOR_KEYRING: &str = "/etc/pve/priv/ceph.mon.keyring";
+
+/// The daemons and `ceph-volume` find their configuration through this link.
+const CONF_LINK: &str = "/etc/ceph/ceph.conf";
+
+fn pveceph(words: &[&str]) -> Command {
+    Command::new("pveceph")
+        .args(words.iter().copied())
+        .timeout(COMMAND_TIMEOUT)
+}
+
+fn ceph_volume(words: &[&str]) -> Command {
+    Command::new("ceph-volume")
+        .arg("lvm")
+        .args(words.iter().copied())
+        .timeout(COMMAND_TIMEOUT)
+}
+
+/// Whether a program is changing Ceph or the packages on this node: the administrator's, or one that
+/// has outlived its caller.
+pub fn is_being_changed(root: &Sysroot) -> bool {
+    // The name of a script follows its interpreter and an option.
+    let is_sign = |word: &&str| {
+        let program = word.rsplit('/').next().unwrap_or(word);
+        ["pveceph", "ceph-volume", "dpkg", "apt", "apt-get"].contains(&program)
+            || word.contains(":cephcreate")
+            || word.contains(":cephdestroy")
+    };
+    let processes = root.find_processes(|words| words.iter().take(3).any(is_sign));
+    processes
+        .iter()
+        .any(|pid| !root.is_in_container(pid.as_raw()))
+}
+
+/// The major version of Ceph, if all its daemons are completely installed.
+pub fn installed_major(root: &Sysroot) -> Result<Option<u32>> {
+    let status = root.read_text(DPKG_STATUS_FILE)?;
+    // A package on hold counts too.
+    let packages: Vec<_> = parse_status(&status)
+        .filter(|it| DAEMON_PACKAGES.contains(&it.name) && it.state.ends_with("ok installed"))
+        .collect();
+    if packages.len() < DAEMON_PACKAGES.len() || root.exists(INSTALL_FLAG) {
+        return Ok(None);
+    }
+
+    let version = packages[0].version;
+    let major = version.split('.').next().unwrap_or(version).parse();
+    major
+        .map(Some)
+        .with_context(|| format!("reading Ceph's version {version:?}"))
+}
+
+pub fn install(system: &System, release: CephRelease, repository: &str) -> Result<()> {
+    // With any other value, `pveceph` would overwrite the administrator's mirror.
+    let sources = files::read_editable(&system.root.path(APT_SOURCES))?.unwrap_or_default();
+    let is_mirror = |line: &str| line.starts_with("URIs:") && !line.contains(".proxmox.com/");
+    let repository = if sources.lines().any(is_mirror) {
+        "manual"
+    } else {
+        repository
+    };
+
+    let command = pveceph(&["install", "--version", release.name()])
+        .args(["--repository", repository])
+        // apt asks whether to continue.
+        .stdin("y\n");
+    apt::install_with(system, &command)
+}
+
+/// Prepares a cluster that has never had a monitor for its first one.
+pub fn initialise(system: &System, network: Network) -> Result<()> {
+    let root = &system.root;
+    // `pveceph` fills each keyring in two steps, and keeps one that it finds. With half of one, no
+    // client could ever log in.
+    for keyring in [ADMIN_KEYRING, MONITOR_KEYRING] {
+        if !pmxcfs::read_or_empty(root, keyring)?.contains("[client.admin]") {
+            files::remove(&root.path(keyring))?;
+        }
+    }
+    if CephConf::read(root)?.is_none_or(|conf| conf.fsid().is_none()) {
+        system
+            .runner
+            .run(&pveceph(&["init", "--network", &network.to_string()]))?;
+    }
+    Ok(())
+}
+
+fn daemon_dir(kind: &str, name: &str) -> String {
+    format!("/var/lib/ceph/{kind}/ceph-{name}")
+}
+
+pub fn has_monitor_store(root: &Sysroot, name: &str) -> Result<bool> {
+    root.try_exists(&daemon_dir("mon", name))
+}
+
+pub fn has_osds(root: &Sysroot) -> Result<bool> {
+    Ok(!root.try_list_dir("/var/lib/ceph/osd")?.is_empty())
+}
+
+fn control(system: &System, unit: &str, action: ServiceAction) -> Result<()> {
+    let failure = init::force(system, unit, action)?;
+    ensure!(
+        failure.is_empty(),
+        "{unit} does not {}: {failure}",
+        action.as_str()
+    );
+    Ok(())
+}
+
+/// After a few failures, systemd refuses for half an hour to start a unit of Ceph, even for a new
+/// daemon of that name. The reset fails for a unit that is not loaded, which is harmless.
+fn forget_failures(system: &System, unit: &str) -> Result<()> {
+    system
+        .runner
+        .output(&Command::new("systemctl").args(["reset-failed", unit]))?;
+    Ok(())
+}
+
+/// Makes a monitor that neither Ceph nor `ceph.conf` knows. An earlier store is kept, in a place
+/// where Proxmox VE does not take it for a monitor.
+pub fn create_monitor(system: &System, name: &str, address: Ipv4Addr) -> Result<()> {
+    let root = &system.root;
+    if has_monitor_store(root, name)? {
+        let unit = format!("ceph-mon@{name}");
+        control(system, &unit, ServiceAction::Stop)?;
+        init::disable(system, &unit)?;
+        forget_failures(system, &unit)?;
+        let kept = format!("/var/lib/ceph/old-mon-{name}-{}", clock::unix_now());
+        files::rename(&root.path(&daemon_dir("mon", name)), &root.path(&kept))?;
+    }
+
+    // The Master has the VIP in the same network, so the address must be named.
+    let command = pveceph(&["mon", "create", "--mon-address", &address.to_string()]);
+    system.runner.run(&command)?;
+    Ok(())
+}
+
+/// `pveceph` enables a monitor last, when the quorum already depends on it.
+pub fn start_monitor(system: &System, name: &str) -> Result<()> {
+    let unit = format!("ceph-mon@{name}");
+    init::enable(system, &unit)?;
+    control(system, &unit, ServiceAction::Start)
+}
+
+/// `pveceph` does this after the first monitor. Ceph warns for as long as it is left out.
+pub fn refuse_insecure_clients(system: &System) -> Result<()> {
+    let option = "auth_allow_insecure_global_id_reclaim";
+    run(system, &["config", "set", "mon", option, "false"])
+}
+
+/// Makes a manager, unless one runs. Its directory holds only a copy of its key.
+pub fn ensure_manager(system: &System, name: &str) -> Result<()> {
+    let unit = format!("ceph-mgr@{name}");
+    let is_active = Command::new("systemctl").args(["is-active", &unit]);
+    if system.runner.output(&is_active)?.code == 0 {
+        return Ok(());
+    }
+
+    forget_failures(system, &unit)?;
+    files::remove_dir_all(&system.root.path(&daemon_dir("mgr", name)))?;
+    system.runner.run(&pveceph(&["mgr", "create"]))?;
+    Ok(())
+}
+
+/// Makes a pool, and last its storage. Until that exists, this can be repeated.
+pub fn create_pool(system: &System, name: &str) -> Result<()> {
+    // The autoscaler would take minutes to merge Proxmox's 128 placement groups into these 32.
+    let command = pveceph(&["pool", "create", name, "--size", "3", "--min_size", "2"])
+        .args(["--pg_num", "32", "--pg_autoscale_mode", "on"])
+        .args(["--add_storages", "1"]);
+    system.runner.run(&command)?;
+    Ok(())
+}
+
+/// A logical volume with the data, the database or the log of an OSD of any Ceph.
+#[derive(Debug, Deserialize)]
+pub struct OsdVolume {
+    /// Empty for a database on a plain partition.
+    #[serde(default)]
+    devices: Vec<PathBuf>,
+    tags: BTreeMap<String, String>,
+}
+
+impl OsdVolume {
+    pub fn list(system: &System) -> Result<Vec<Self>> {
+        let command = ceph_volume(&["list", "--format", "json"]).timeout(Duration::from_mins(2));
+        let by_id: BTreeMap<String, Vec<Self>> =
+            serde_json::from_str(&system.runner.run(&command)?.stdout)
+                .with_context(|| format!("reading the output of `{}`", command.line()))?;
+        Ok(by_id.into_values().flatten().collect())
+    }
+
+    pub fn is_on(&self, device: &Path) -> bool {
+        self.devices.iter().any(|it| it == device)
+    }
+
+    /// `ceph-volume` tags a volume with its OSD only after it has made it.
+    pub fn names_osd(&self) -> bool {
+        self.tags.contains_key("ceph.osd_fsid")
+    }
+
+    pub fn belongs_to(&self, osd: &Osd) -> bool {
+        self.tags.get("ceph.osd_fsid") == Some(&osd.uuid)
+    }
+}
+
+/// **Overwrites** the disk, even where Proxmox's own check of it has failed.
+pub fn create_osd(system: &System, disk: &Path) -> Result<()> {
+    // The OSD may get the id of a dead one.
+    forget_failures(system, "ceph-osd@*")?;
+    system
+        .runner
+        .run(&pveceph(&["osd", "create", &disk.to_string_lossy()]))?;
+    Ok(())
+}
+
+/// Has an OSD on a disk of this node run, now and after each boot.
+pub fn activate_osd(system: &System, osd: &Osd) -> Result<()> {
+    let root = &system.root;
+    let id = osd.id.to_string();
+    if osd.is_up() && root.exists(&format!("{}/block", daemon_dir("osd", &id))) {
+        return Ok(());
+    }
+    forget_failures(system, &format!("ceph-osd@{id}"))?;
+    if !root.try_exists(CONF_LINK)? {
+        files::symlink(&root.path(CONF_LINK), CEPH_CONF)?;
+    }
+    system
+        .runner
+        .run(&ceph_volume(&["activate", &id, &osd.uuid]))?;
+    Ok(())
+}
+
+pub fn stop_osd(system: &System, id: OsdId) -> Result<()> {
+    control(system, &format!("ceph-osd@{id}"), ServiceAction::Stop)
+}
+
+/// **Destroys** the volumes of Ceph on the disk.
+pub fn zap_disk(system: &System, disk: &Path) -> Result<()> {
+    system
+        .runner
+        .run(&ceph_volume(&["zap", "--destroy", &disk.to_string_lossy()]))?;
+    Ok(())
+}
+
+/// Neither `pveceph` nor systemd syncs keys and links. A sync of all file systems could hang on a NAS.
+pub fn sync_system_disk(system: &System) -> Result<()> {
+    system
+        .runner
+        .run(&Command::new("sync").args(["-f", "/etc", "/var/lib"]))?;
+    Ok(())
+}

@@ -1,0 +1,65 @@
+//! The commands and answers of the cluster's own Ceph, whoever has set it up. Every call has a
+//! deadline, and a Ceph that does not answer is an error.
+
+mod conf;
+mod daemons;
+pub mod forming;
+mod monitors;
+mod osds;
+pub(crate) mod packages;
+mod status;
+
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use cias_host::runner::Command;
+use cias_host::system::{Sysroot, System};
+use serde::de::DeserializeOwned;
+
+pub use self::conf::{CEPH_CONF, CephConf, is_set_up};
+pub use self::daemons::CephDaemons;
+pub use self::monitors::{
+    Monitor, delete_key, destroy_own_manager, destroy_own_monitor, monitors, remove_monitor,
+    running_managers,
+};
+pub use self::osds::{
+    Osd, OsdChange, OsdId, OsdMap, Pool, change_osds, destroy_own_osd, has_local_osds,
+    objection_to_destroy, osd_sizes, purge_osd, remove_host,
+};
+pub use self::status::{
+    CephStatus, HealthCheck, availability_complaint, health_complaint, usable_bytes,
+};
+
+/// Without a quorum of monitors `ceph` waits for minutes, and without a manager it may never end.
+const CEPH_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Whether all calls work. The Ceph of Proxmox VE 3.2 answers only [`CephDaemons`] and [`health_complaint`].
+pub fn supports_all_calls(root: &Sysroot) -> bool {
+    crate::Platform::of(root) == crate::Platform::Pve9
+}
+
+/// A node without daemons may lack the link `/etc/ceph/ceph.conf`.
+fn ceph(words: &[&str]) -> Command {
+    Command::new("ceph")
+        .args(["--conf", CEPH_CONF])
+        .args(words.iter().copied())
+        .timeout(CEPH_TIMEOUT)
+}
+
+fn run(system: &System, words: &[&str]) -> Result<()> {
+    system.runner.run(&ceph(words))?;
+    Ok(())
+}
+
+fn query<T: DeserializeOwned>(system: &System, words: &[&str]) -> Result<T> {
+    let command = ceph(words).args(["--format", "json"]);
+    serde_json::from_str(&system.runner.run(&command)?.stdout)
+        .with_context(|| format!("reading the output of `{}`", command.line()))
+}
+
+/// The reason, if Ceph answers the `question` with no. It is asked without `--format json`, with
+/// which `safe-to-destroy` exits with 0 either way.
+fn objection(system: &System, question: &Command) -> Result<Option<String>> {
+    let output = system.runner.output(question)?;
+    Ok((output.code != 0).then(|| question.failure(&output)))
+}

@@ -1,0 +1,224 @@
+//! Keeps Ceph from copying the data of a node that is off on purpose.
+//!
+//! The flag `noout` goes on single OSDs, so that an administrator's flag on a host or on the cluster
+//! stays apart. Each flag is recorded before it is set, and only recorded flags are cleared.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use anyhow::Result;
+use cias_host::system::{Sysroot, System};
+use cias_host::{clock, files, outcome};
+use cias_platform::ceph::{self, CephDaemons, OsdChange, OsdMap};
+use cias_platform::cluster::members::Members;
+use cias_platform::cluster::{durability, liveness};
+use cias_platform::pmxcfs::{self, cias::CEPH_NOOUT_DIR};
+use cias_platform::{init, programs};
+use serde::{Deserialize, Serialize};
+
+use crate::cluster::peers;
+use crate::state::journal;
+use crate::state::role::MasterRole;
+
+pub(crate) const CHECK_INTERVAL: Duration = Duration::from_secs(15);
+
+/// How long the OSDs of a node that should be back keep the flag. Then Ceph must be free to heal.
+const RETURN_TIMEOUT: Duration = Duration::from_mins(30);
+
+#[derive(Default, Serialize, Deserialize)]
+struct NooutRecord {
+    osd_uuids: BTreeSet<String>,
+    /// Ceph has confirmed the flags.
+    is_set: bool,
+}
+
+impl NooutRecord {
+    fn read(root: &Sysroot, node: &str) -> Result<Option<Self>> {
+        root.try_read_json(&record_file(node))
+    }
+
+    fn save(&self, root: &Sysroot, node: &str) -> Result<()> {
+        pmxcfs::write_shared(&root.path(&record_file(node)), serde_json::to_vec(self)?)
+    }
+}
+
+fn record_file(node: &str) -> String {
+    format!("{CEPH_NOOUT_DIR}/{node}.json")
+}
+
+fn recorded_nodes(root: &Sysroot) -> Result<Vec<String>> {
+    let names = root.try_list_dir(CEPH_NOOUT_DIR)?;
+    let nodes = names.iter().filter_map(|name| name.strip_suffix(".json"));
+    Ok(nodes.map(str::to_owned).collect())
+}
+
+/// The UUIDs of the OSDs whose flag is ours.
+pub(crate) fn flagged_osds(root: &Sysroot) -> Result<BTreeSet<String>> {
+    let mut uuids = BTreeSet::new();
+    for node in recorded_nodes(root)? {
+        uuids.extend(
+            NooutRecord::read(root, &node)?
+                .unwrap_or_default()
+                .osd_uuids,
+        );
+    }
+    Ok(uuids)
+}
+
+/// Sets the flag on the OSDs of these `nodes`. The Ceph of Proxmox VE 3.2 has no such flag.
+pub(crate) fn set(system: &System, nodes: &[&str]) -> Result<()> {
+    let root = &system.root;
+    if !ceph::supports_all_calls(root) || !ceph::is_set_up(root)? {
+        return Ok(());
+    }
+    let daemons = CephDaemons::read(system)?;
+    // The map is read before the records, which thus list any flag that another node has just set.
+    let map = OsdMap::read(system)?;
+
+    let mut unflagged = Vec::new();
+    let mut records = Vec::new();
+    for node in nodes {
+        let mut record = NooutRecord::read(root, node)?.unwrap_or_default();
+        for osd in &map.osds {
+            if daemons.host_of(osd.id) == Some(node) && !osd.has_noout() {
+                record.osd_uuids.insert(osd.uuid.clone());
+                record.is_set = false;
+                unflagged.push(osd.id);
+            }
+        }
+        record.save(root, node)?;
+        records.push((node, record));
+    }
+    durability::sync_pmxcfs(root)?;
+
+    ceph::change_osds(system, OsdChange::SetNoout, &unflagged)?;
+    for (node, mut record) in records {
+        record.is_set = true;
+        record.save(root, node)?;
+    }
+    Ok(())
+}
+
+/// Clears our flags from the OSDs of `node`, provided that they are up again or the node `is_overdue`.
+pub(crate) fn clear(system: &System, node: &str, is_overdue: bool) -> Result<()> {
+    let root = &system.root;
+    let Some(record) = NooutRecord::read(root, node)? else {
+        return Ok(());
+    };
+
+    if ceph::is_set_up(root)? {
+        let mut map = OsdMap::read(system)?;
+        map.osds.retain(|osd| record.osd_uuids.contains(&osd.uuid));
+        if !is_overdue && map.osds.iter().any(|osd| osd.is_in() && !osd.is_up()) {
+            return Ok(());
+        }
+        ceph::change_osds(
+            system,
+            OsdChange::ClearNoout,
+            &map.ids_where(ceph::Osd::has_noout),
+        )?;
+    }
+    files::remove(&root.path(&record_file(node)))
+}
+
+/// On the Master: makes the flags follow the maintenance markers after an interrupted command, and
+/// clears those of a shutdown. While they agree, Ceph is not asked.
+#[derive(Default)]
+pub(crate) struct NooutKeeper {
+    /// Since when each node has had flags without being in maintenance.
+    expected_since: BTreeMap<String, Duration>,
+}
+
+impl NooutKeeper {
+    pub(crate) fn check(&mut self, root: &Sysroot) -> Result<()> {
+        let role = journal::read(root)?.and_then(|state| state.role);
+        let is_master = MasterRole::of(root, role).is_master();
+        if !is_master || !liveness::is_writable(root) || init::is_shutting_down(root) {
+            self.expected_since.clear();
+            return Ok(());
+        }
+        let runner = programs::runner();
+        self.update(&System::new(root.clone(), &runner), clock::monotonic())
+    }
+
+    fn update(&mut self, system: &System, now: Duration) -> Result<()> {
+        let root = &system.root;
+        let recorded = recorded_nodes(root)?;
+        self.expected_since
+            .retain(|node, _| recorded.contains(node));
+
+        let mut nodes = BTreeSet::from_iter(recorded);
+        nodes.extend(pmxcfs::node_names(root));
+        let results: Vec<_> = nodes
+            .iter()
+            .map(|node| self.update_node(system, node, now))
+            .collect();
+        outcome::join_errors(results)
+    }
+
+    fn update_node(&mut self, system: &System, node: &str, now: Duration) -> Result<()> {
+        let root = &system.root;
+        let record = NooutRecord::read(root, node)?;
+        if root.try_exists(&peers::maintenance_marker(node))? {
+            self.expected_since.remove(node);
+            if record.is_none_or(|record| !record.is_set) {
+                set(system, &[node])?;
+            }
+        } else if record.is_some() {
+            let since = *self.expected_since.entry(node.to_owned()).or_insert(now);
+            let is_overdue = now >= since + RETURN_TIMEOUT;
+            // OSDs that have stopped together with the monitors still count as up.
+            let is_online = Members::read(root)?.is_some_and(|members| members.is_online(node));
+            // A new record may be from a shutdown that is about to reach this node.
+            if is_overdue || (is_online && now > since) {
+                clear(system, node, is_overdue)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use cias_host::testing::Tree;
+    use cias_host::testing::cluster::{join, put};
+    use cias_platform::programs::Pve9Fake;
+    use cias_platform::testing::mark_as_pve9;
+
+    use super::*;
+
+    #[test]
+    fn the_master_finishes_a_cut_command_and_lets_ceph_heal_if_the_node_stays_off() {
+        let tree = Tree::from_text("/etc/pve/ceph.conf = [mon.a]\n/etc/pve/nodes/b/\n");
+        let root = tree.root();
+        join(tree.path(), "a", 1, &[("a", 1), ("b", 0)]);
+        mark_as_pve9(&root);
+        let mut keeper = NooutKeeper::default();
+        let mut last_call_at = |minutes, flag: &str| {
+            let osd =
+                format!(r#"{{"osd":1,"uuid":"u","up":1,"in":1,"up_from":1,"state":["{flag}"]}}"#);
+            let map = format!(r#"{{"epoch":1,"flags":"","pools":[],"osds":[{osd}]}}"#);
+            let fake = Pve9Fake::default()
+                .prints(
+                    "ceph --conf /etc/pve/ceph.conf node",
+                    r#"{"mon":{},"osd":{"b":[1]}}"#,
+                )
+                .prints("ceph", &map);
+            keeper
+                .update(&fake.on(tree.root()), Duration::from_mins(minutes))
+                .unwrap();
+            fake.lines().pop().unwrap_or_default()
+        };
+
+        let marker = root.path(&peers::maintenance_marker("b"));
+        put(&marker, "[]");
+        assert!(last_call_at(0, "up").ends_with(" set-group noout osd.1"));
+        assert_eq!(last_call_at(60, "noout"), "");
+
+        files::remove(&marker).unwrap();
+        assert_eq!(last_call_at(61, "noout"), "");
+        assert_eq!(last_call_at(90, "noout"), "");
+        assert!(last_call_at(91, "noout").ends_with("unset-group noout osd.1"));
+        assert_eq!(last_call_at(92, "up"), "");
+    }
+}

@@ -1,0 +1,353 @@
+//! Takes OSDs and whole nodes out of Ceph, only ever after a confirmed plan. An interrupted removal
+//! is planned again from what Ceph still has.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use anyhow::Result;
+use cias_host::files;
+use cias_host::outcome::ErrorClass;
+use cias_host::system::System;
+use cias_platform::ceph::{self, CephDaemons, CephStatus, Osd, OsdChange, OsdId, OsdMap};
+
+/// The UUIDs of this node's OSDs that an unfinished `cias leave` has marked out.
+const DRAIN_RECORD: &str = "/var/lib/cias/ceph-draining.json";
+
+const DRAIN_POLL_INTERVAL: Duration = Duration::from_secs(10);
+
+/// A drain that shows no progress for this long gets a warning.
+const DRAIN_STALL_TIME: Duration = Duration::from_mins(15);
+
+/// By default Ceph warns of an OSD that is fuller, and soon stops moving data to it.
+const NEARLY_FULL_PERCENT: u64 = 85;
+
+fn refused(why: impl std::fmt::Display) -> anyhow::Error {
+    ErrorClass::Refused.error(format!("refused: {why}"))
+}
+
+pub(crate) struct OsdRemoval {
+    /// As they were when the plan was made.
+    osds: Vec<Osd>,
+    /// Too few nodes keep an OSD for all copies.
+    lacks_hosts: bool,
+}
+
+impl OsdRemoval {
+    /// Refuses unless the other OSDs have all data, and can take the copies of those that still run.
+    pub(crate) fn plan(system: &System, ids: &[OsdId]) -> Result<Self> {
+        let daemons = CephDaemons::read(system)?;
+        let OsdMap { osds, pools, .. } = OsdMap::read(system)?;
+        let (osds, others): (Vec<Osd>, Vec<Osd>) =
+            osds.into_iter().partition(|osd| ids.contains(&osd.id));
+        if osds.is_empty() {
+            return Ok(Self {
+                osds,
+                lacks_hosts: false,
+            });
+        }
+        let status = require_all_data_available(system)?;
+
+        let sizes = ceph::osd_sizes(system)?;
+        let mut host_sizes: BTreeMap<&str, u64> = BTreeMap::new();
+        for osd in others.iter().filter(|osd| osd.is_up() && osd.is_in()) {
+            if let Some(host) = daemons.host_of(osd.id) {
+                *host_sizes.entry(host).or_default() += sizes.get(&osd.id).unwrap_or(&0);
+            }
+        }
+
+        let copies = pools.iter().map(|pool| pool.size).max().unwrap_or(0);
+        let lacks_hosts = host_sizes.len() < copies;
+        if osds.iter().any(Osd::is_up) && copies > 0 {
+            if lacks_hosts {
+                return Err(refused(format!(
+                    "Ceph keeps {copies} copies on different nodes, and only {} would have a working OSD: \
+                     add the new server or disk first",
+                    host_sizes.len()
+                )));
+            }
+            if !fits(status.pgmap.bytes_used, copies as u64, &host_sizes) {
+                return Err(refused(format!(
+                    "the other OSDs of Ceph would be over {NEARLY_FULL_PERCENT} % full: add disks or delete data first"
+                )));
+            }
+        }
+        Ok(Self { osds, lacks_hosts })
+    }
+
+    /// What [`Self::run`] does.
+    pub(crate) fn describe(&self) -> Vec<String> {
+        self.describe_with("its disk is WIPED if it still works")
+    }
+
+    /// The `remark` is about the disk of an OSD that is down.
+    fn describe_with(&self, remark: &str) -> Vec<String> {
+        let mut lines = Vec::new();
+        for osd in &self.osds {
+            let id = osd.id;
+            lines.push(if osd.is_up() {
+                format!("Ceph moves the data of osd.{id} to other OSDs, and then its disk is WIPED")
+            } else {
+                format!(
+                    "osd.{id} is down, and is PURGED from Ceph with its copy of the data: {remark}"
+                )
+            });
+        }
+        if self.lacks_hosts {
+            lines.push(
+                "Ceph lacks a copy of its data until a new server or disk takes that place"
+                    .to_owned(),
+            );
+        }
+        lines
+    }
+
+    /// Removes OSDs of this node, which takes as long as their data needs to move.
+    pub(crate) fn run(&self, system: &System) -> Result<()> {
+        let mut running = Vec::new();
+        // Those that are down come first, because no data is clean while they count.
+        for osd in &self.osds {
+            if osd.is_up() {
+                running.push(osd);
+            } else {
+                require_still_down(system, osd)?;
+                require_all_data_available(system)?;
+                destroy(system, osd)?;
+            }
+        }
+
+        let ids: Vec<OsdId> = running.iter().map(|osd| osd.id).collect();
+        ceph::change_osds(system, OsdChange::MarkOut, &ids)?;
+        for osd in running {
+            wait_until_empty(system, osd.id)?;
+            destroy(system, osd)?;
+        }
+        Ok(())
+    }
+
+    /// Removes OSDs of a dead node. Ceph never calls that safe while a copy has no node to go to.
+    fn purge(&self, system: &System) -> Result<()> {
+        // Each purge makes the placement groups peer, so they are checked only before the first.
+        if !self.osds.is_empty() {
+            require_all_data_available(system)?;
+        }
+        for osd in &self.osds {
+            require_still_down(system, osd)?;
+            ceph::purge_osd(system, osd.id)?;
+        }
+        Ok(())
+    }
+}
+
+/// A node takes at most one copy, however large its disks are.
+fn fits(used_bytes: u64, copies: u64, host_sizes: &BTreeMap<&str, u64>) -> bool {
+    let copy_bytes = used_bytes.div_ceil(copies);
+    let shares = host_sizes
+        .values()
+        .map(|size| copy_bytes.min(size / 100 * NEARLY_FULL_PERCENT));
+    shares.sum::<u64>() >= used_bytes
+}
+
+fn require_all_data_available(system: &System) -> Result<CephStatus> {
+    let mut status = CephStatus::read(system)?;
+    // After any change of the OSDs, placement groups are inactive for a moment.
+    for _ in 0..6 {
+        if status.groups_in(&["peering", "activating"]) == 0 {
+            break;
+        }
+        system.runner.sleep(DRAIN_POLL_INTERVAL)?;
+        status = CephStatus::read(system)?;
+    }
+
+    match status.why_not_available() {
+        None => Ok(status),
+        Some(why) => Err(refused(format!(
+            "an OSD to be removed may have the last copy of some data ({why}): \
+             bring back what `ceph health detail` reports as down, or give that data up with `ceph osd purge ID --force`"
+        ))),
+    }
+}
+
+/// The OSD as it is now, unless it is gone. Its id alone may by now be that of a new one.
+fn read_again(system: &System, osd: &Osd) -> Result<Option<Osd>> {
+    let map = OsdMap::read(system)?;
+    Ok(map.osds.into_iter().find(|it| it.uuid == osd.uuid))
+}
+
+fn require_still_down(system: &System, osd: &Osd) -> Result<()> {
+    if read_again(system, osd)?.is_none_or(|now| now.is_up()) {
+        return Err(changed_since_plan(osd));
+    }
+    Ok(())
+}
+
+fn changed_since_plan(osd: &Osd) -> anyhow::Error {
+    refused(format!(
+        "osd.{} has changed since the plan was made: repeat the command",
+        osd.id
+    ))
+}
+
+/// Has no time limit, and outlasts a change of manager, during which Ceph does not answer.
+fn wait_until_empty(system: &System, id: OsdId) -> Result<()> {
+    let mut last_reason = String::new();
+    let mut logged_at = system.runner.now();
+    loop {
+        let reason = match ceph::objection_to_destroy(system, &[id]) {
+            Ok(None) => return Ok(()),
+            Ok(Some(reason)) => reason.trim_start_matches("Error EBUSY: ").to_owned(),
+            Err(error) if ErrorClass::of(&error) == ErrorClass::Interrupted => return Err(error),
+            Err(error) => format!("{error:#}"),
+        };
+
+        let now = system.runner.now();
+        if reason != last_reason {
+            log::info!("waiting for Ceph to move the data of osd.{id}: {reason}");
+            last_reason = reason;
+            logged_at = now;
+        } else if now > logged_at + DRAIN_STALL_TIME {
+            log::warn!(
+                "osd.{id} gets no emptier: `ceph status` shows why. If placement groups stay \
+                 active+clean+remapped, run `ceph osd crush reweight osd.{id} 0`"
+            );
+            logged_at = now;
+        }
+        system.runner.sleep(DRAIN_POLL_INTERVAL)?;
+    }
+}
+
+fn destroy(system: &System, osd: &Osd) -> Result<()> {
+    read_again(system, osd)?.ok_or_else(|| changed_since_plan(osd))?;
+    ceph::change_osds(system, OsdChange::MarkOut, &[osd.id])?;
+    match ceph::destroy_own_osd(system, osd.id) {
+        // `pveceph` cannot finish what it has begun: it refuses an OSD that has left the CRUSH map.
+        Err(error) if ErrorClass::of(&error) != ErrorClass::Interrupted => {
+            log::warn!("the disk of osd.{} may not be wiped: {error:#}", osd.id);
+            match read_again(system, osd)? {
+                Some(leftover) => ceph::purge_osd(system, leftover.id),
+                None => Ok(()),
+            }
+        }
+        result => result,
+    }
+}
+
+/// All that a node has in Ceph.
+pub(crate) struct NodeRemoval {
+    node: String,
+    is_dead: bool,
+    osds: OsdRemoval,
+    daemons: CephDaemons,
+}
+
+impl NodeRemoval {
+    /// Unless it `is_dead`, the `node` is this one.
+    pub(crate) fn plan(system: &System, node: &str, is_dead: bool) -> Result<Self> {
+        let daemons = CephDaemons::read(system)?;
+        let ids = daemons.osds_on(node);
+        if is_dead {
+            let up = OsdMap::read(system)?.ids_where(Osd::is_up);
+            let quorum = CephStatus::read(system)?.quorum_names;
+            if ids.iter().any(|id| up.contains(id))
+                || daemons
+                    .monitors_on(node)
+                    .iter()
+                    .any(|it| quorum.contains(it))
+            {
+                return Err(refused(format!(
+                    "Ceph still counts daemons of {node} as running: make sure that it is off, and try again in a minute"
+                )));
+            }
+        }
+
+        let removal = Self {
+            node: node.to_owned(),
+            is_dead,
+            osds: OsdRemoval::plan(system, &ids)?,
+            daemons,
+        };
+        if !is_dead {
+            removal.require_other_monitors_and_managers(system)?;
+        }
+        Ok(removal)
+    }
+
+    fn require_other_monitors_and_managers(&self, system: &System) -> Result<()> {
+        let node = &self.node;
+        match self.daemons.objection_apart_from_osds(system, &[node])? {
+            Some(why) => Err(refused(format!("Ceph cannot spare {node}: {why}"))),
+            None => Ok(()),
+        }
+    }
+
+    pub(crate) fn describe(&self) -> Vec<String> {
+        let node = &self.node;
+        let mut lines = if self.is_dead {
+            self.osds.describe_with(
+                "if only the system disk is dead, installing the server again would keep it",
+            )
+        } else {
+            self.osds.describe()
+        };
+        if !self.daemons.monitors_on(node).is_empty() {
+            lines.push(format!(
+                "the monitor and any manager of {node} are taken out of Ceph"
+            ));
+        }
+        lines
+    }
+
+    /// Returns a line for the report.
+    pub(crate) fn run(&self, system: &System) -> Result<String> {
+        let node = &self.node;
+        if self.is_dead {
+            self.osds.purge(system)?;
+        } else {
+            self.drain(system)?;
+            // The drain may have taken hours.
+            self.require_other_monitors_and_managers(system)?;
+        }
+        ceph::remove_host(system, node)?;
+
+        // Ceph lists neither a dead manager nor a half-made monitor. Both are named after their node.
+        let with_default = |names: Vec<String>| -> BTreeSet<String> {
+            names.into_iter().chain([node.clone()]).collect()
+        };
+        for manager in with_default(self.daemons.managers_on(node)) {
+            if !self.is_dead {
+                ceph::destroy_own_manager(system, &manager)?;
+            }
+            ceph::delete_key(system, &format!("mgr.{manager}"))?;
+        }
+        if !self.is_dead {
+            for monitor in self.daemons.monitors_on(node) {
+                ceph::destroy_own_monitor(system, &monitor)?;
+            }
+        }
+        for monitor in with_default(self.daemons.monitors_on(node)) {
+            ceph::remove_monitor(system, &monitor)?;
+        }
+        Ok(format!("{node} has no part in Ceph any more"))
+    }
+
+    fn drain(&self, system: &System) -> Result<()> {
+        let root = &system.root;
+        let mut uuids: BTreeSet<String> = root.try_read_json(DRAIN_RECORD)?.unwrap_or_default();
+        let in_use = self.osds.osds.iter().filter(|osd| osd.is_in());
+        uuids.extend(in_use.map(|osd| osd.uuid.clone()));
+        files::write(&root.path(DRAIN_RECORD), serde_json::to_vec(&uuids)?, 0o644)?;
+
+        self.osds.run(system)?;
+        files::remove(&root.path(DRAIN_RECORD))
+    }
+}
+
+/// Gives their data back to the OSDs that an interrupted `cias leave` was emptying.
+pub(crate) fn cancel_drain(system: &System) -> Result<()> {
+    let root = &system.root;
+    let Some(uuids) = root.try_read_json::<BTreeSet<String>>(DRAIN_RECORD)? else {
+        return Ok(());
+    };
+    let ids = OsdMap::read(system)?.ids_where(|osd| uuids.contains(&osd.uuid));
+    ceph::change_osds(system, OsdChange::MarkIn, &ids)?;
+    files::remove(&root.path(DRAIN_RECORD))
+}

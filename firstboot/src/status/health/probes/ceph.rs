@@ -1,0 +1,196 @@
+//! Whether the cluster's Ceph keeps the promises. Each call of `ceph` costs half a second of processor
+//! time, so one probe asks, and those of the other promises take their share of its result.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use anyhow::Result;
+use cias_host::clock;
+use cias_host::system::{Sysroot, System};
+use cias_host::wait::Wait;
+use cias_platform::ceph::{self, CephDaemons, CephStatus, OsdMap};
+use cias_platform::cluster::members::Members;
+use cias_status_page::promises::{Problem, Promise, PromiseState};
+use cias_status_page::readings::Reading;
+
+use super::{Check, Outcome, ProbedNode, pending, warning};
+use crate::ceph::health::{CephView, NodePresence};
+use crate::ceph::noout;
+use crate::cluster::peers;
+
+pub(super) const CEPH_PROBE: &str = "ceph";
+
+/// After this time, the probe that asks counts as hanging.
+const RESULT_LIFETIME: Duration = Duration::from_secs(90);
+
+/// How often Ceph is asked how much data still fits.
+const SPACE_INTERVAL: Duration = Duration::from_mins(1);
+
+static LAST_RESULT: Mutex<CephResult> = Mutex::new(CephResult::NotAsked);
+
+enum CephResult {
+    NotAsked,
+    Unused,
+    NoAnswer,
+    /// The problems of each promise, and when they were found.
+    Answered(Vec<(Promise, Vec<Problem>)>, Duration),
+}
+
+fn last_result() -> MutexGuard<'static, CephResult> {
+    LAST_RESULT.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// The probe that asks. It remembers the answers that change seldom.
+#[derive(Default)]
+pub(super) struct CephHealth {
+    is_set_up: bool,
+    layout: Option<CephLayout>,
+    /// With the time of the answer.
+    usable_bytes: Option<(u64, Duration)>,
+}
+
+struct CephLayout {
+    monitor_epoch: u64,
+    map: OsdMap,
+    daemons: CephDaemons,
+}
+
+impl Check for CephHealth {
+    fn run(&mut self, system: &System, node: &ProbedNode) -> Result<Outcome> {
+        // Other probes report an unreadable `/etc/pve`, which says nothing new about Ceph's existence.
+        self.is_set_up =
+            ceph::is_set_up(&system.root).unwrap_or(self.is_set_up || node.site.ceph.enable);
+        if !self.is_set_up {
+            *last_result() = CephResult::Unused;
+            return Ok(None);
+        }
+
+        match self.ask(system, node) {
+            Ok(result) => {
+                *last_result() = result;
+                Ok(outcome_for(Promise::Cluster))
+            }
+            Err(error) => {
+                *last_result() = CephResult::NoAnswer;
+                let message = format!(
+                    "Ceph does not answer: {error:#}; most of its monitors must run, and reach each other"
+                );
+                let problem = Problem::new(PromiseState::Unknown, CEPH_PROBE, message);
+                Ok(Some(vec![problem.with_command("ceph status")]))
+            }
+        }
+    }
+}
+
+impl Drop for CephHealth {
+    /// A node that becomes the Master again must not report what it knew the last time.
+    fn drop(&mut self) {
+        *last_result() = CephResult::NotAsked;
+    }
+}
+
+impl CephHealth {
+    fn ask(&mut self, system: &System, node: &ProbedNode) -> Result<CephResult> {
+        let root = &system.root;
+        if !ceph::supports_all_calls(root) {
+            let complaint = ceph::health_complaint(system)?;
+            let problem =
+                complaint.map(|why| warning("ceph-check", format!("Ceph is not healthy: {why}")));
+            return Ok(CephResult::Answered(
+                vec![(Promise::Cluster, Vec::from_iter(problem))],
+                clock::monotonic(),
+            ));
+        }
+
+        let status = CephStatus::read(system)?;
+        let layout = match self.layout.take() {
+            Some(known)
+                if known.map.epoch == status.osdmap.epoch
+                    && known.monitor_epoch == status.monmap.epoch =>
+            {
+                known
+            }
+            _ => {
+                self.usable_bytes = None;
+                CephLayout {
+                    monitor_epoch: status.monmap.epoch,
+                    map: OsdMap::read(system)?,
+                    daemons: CephDaemons::read(system)?,
+                }
+            }
+        };
+        let CephLayout { map, daemons, .. } = self.layout.insert(layout);
+        // Until then, the setup's own probe says what is missing.
+        if node.site.ceph.enable && map.data_pools().next().is_none() {
+            return Ok(CephResult::Unused);
+        }
+
+        let view = CephView {
+            status: &status,
+            map,
+            daemons,
+            flagged_osds: noout::flagged_osds(root)?,
+            nodes: read_nodes(root)?,
+        };
+        // Without a manager the figures are old, and the page shows the last ones as stale.
+        if status.mgrmap.available {
+            let (bytes, asked_at) = match self.usable_bytes {
+                Some((bytes, at)) if clock::since(at) < SPACE_INTERVAL => (bytes, at),
+                _ => (ceph::usable_bytes(system)?, clock::monotonic()),
+            };
+            self.usable_bytes = Some((bytes, asked_at));
+            Reading::now(view.storage(bytes)).publish(root)?;
+        }
+        let promises = Promise::ALL.into_iter().chain([Promise::Cluster]);
+        let problems = promises.map(|promise| (promise, view.problems(promise)));
+        Ok(CephResult::Answered(problems.collect(), clock::monotonic()))
+    }
+}
+
+fn read_nodes(root: &Sysroot) -> Result<BTreeMap<String, NodePresence>> {
+    let members = Members::read(root)?.unwrap_or_default();
+    let mut nodes = BTreeMap::new();
+    for peer in peers::all(root)? {
+        let presence = if root.try_exists(&peers::maintenance_marker(&peer.name))? {
+            NodePresence::InMaintenance
+        } else if members.is_online(&peer.name) {
+            NodePresence::Online
+        } else {
+            NodePresence::Unreachable
+        };
+        nodes.insert(peer.name, presence);
+    }
+    Ok(nodes)
+}
+
+/// The probe that reports what [`CephHealth`] has found for one promise.
+pub(super) struct CephShare(pub(super) Promise);
+
+impl Check for CephShare {
+    fn run(&mut self, system: &System, _: &ProbedNode) -> Result<Outcome> {
+        // All probes start together, and a site without Ceph should show no trace of it.
+        Wait::fast(system.runner, Duration::from_secs(4))
+            .until(|| Ok(!matches!(*last_result(), CephResult::NotAsked)))?;
+        Ok(outcome_for(self.0))
+    }
+}
+
+fn outcome_for(promise: Promise) -> Outcome {
+    let subject = promise.as_str();
+    let id = format!("{CEPH_PROBE}-{subject}");
+    match &*last_result() {
+        CephResult::Unused => None,
+        CephResult::NotAsked => Some(vec![pending(id, "it is checked for the first time")]),
+        CephResult::Answered(problems, at) if clock::since(*at) < RESULT_LIFETIME => {
+            let (_, share) = problems.iter().find(|(of, _)| *of == promise)?;
+            Some(share.clone())
+        }
+        CephResult::Answered(..) | CephResult::NoAnswer => {
+            let message = format!("the state of Ceph's {subject} is unknown: it does not answer");
+            Some(vec![
+                Problem::new(PromiseState::Unknown, id, message).with_cause(CEPH_PROBE),
+            ])
+        }
+    }
+}
