@@ -134,6 +134,7 @@ fn build_agent(options: &AgentOptions) -> Result<main_loop::Agent<'_>> {
     periodic::start_for_gateway(root, &site, options.time_scale);
     periodic::start_for_networks(root, &site);
     periodic::start_for_storage(root, &site);
+    periodic::start_for_ceph(root, &site);
 
     let facts = ServerFacts::gather_with_rules(root, &runner, &site.network.ports);
     let shortcomings =

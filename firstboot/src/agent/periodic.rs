@@ -24,6 +24,8 @@ use super::corosync_restart;
 use super::disk_watcher::{DISK_CHECK_INTERVAL, DiskWatcher};
 use super::gateway_restart::{CRASH_CHECK_INTERVAL, GatewayRestarter};
 use super::ha_reset;
+use crate::ceph::noout::{self, NooutKeeper};
+use crate::ceph::setup::{self, CephSetup};
 use crate::cluster::networks::{migration, moosefs_routes};
 use crate::cluster::{last_cluster, peers, qdevice, root_keys};
 use crate::converge::network;
@@ -160,6 +162,10 @@ pub(crate) fn start(root: &Sysroot) {
     }
     if root.is_real() && apt::gets_updates(root) {
         spawn_periodic(root, UPDATE_CHECK_INTERVAL, resume_update);
+        let keeper = RefCell::new(NooutKeeper::default());
+        spawn_periodic(root, noout::CHECK_INTERVAL, move |root| {
+            keeper.borrow_mut().check(root)
+        });
     }
     if pve_firewall::is_available(root) {
         spawn_periodic(root, FIREWALL_CHECK_INTERVAL, firewall_rules::update);
@@ -339,6 +345,16 @@ pub(crate) fn start_for_storage(root: &Sysroot, site: &Site) {
         let known = RefCell::default();
         spawn_periodic(root, network::ADMISSION_INTERVAL, move |root| {
             network::admit_current_nodes(root, &mut known.borrow_mut())
+        });
+    }
+}
+
+/// Makes this node's daemons of Ceph, on a site that asks for it.
+pub(crate) fn start_for_ceph(root: &Sysroot, site: &Site) {
+    if site.ceph.enable && root.is_real() {
+        let ceph = RefCell::new(CephSetup::default());
+        spawn_periodic(root, setup::BUSY_INTERVAL, move |root| {
+            ceph.borrow_mut().advance(root)
         });
     }
 }

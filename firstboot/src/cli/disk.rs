@@ -7,6 +7,7 @@ use clap::Subcommand;
 use super::OutputArgs;
 use super::operations::{ConfirmArgs, after_help, print_report};
 use super::print::print;
+use crate::ceph;
 use crate::operations::{disk, run_cluster_operation, run_operation};
 use crate::services::disks::DataDisks;
 
@@ -28,6 +29,8 @@ Examples:
     /// Formats a disk and mounts it below /data, unless it is in use, or a guest, a storage or
     /// /etc/fstab names it. A file system that you have mounted directly below /data is used as it
     /// is, and so is a disk that was removed. Also calls off a removal. Needs root.
+    ///
+    /// With Ceph, the disk gets an OSD instead. An OSD of this cluster is used as it is.
     #[command(after_long_help = after_help(&["cias disk add /dev/sdc --dry-run", "cias disk add /dev/sdd --wipe", "cias disk add /data/big"]))]
     Add {
         /// A whole disk by any of its paths, or a mount point
@@ -42,10 +45,13 @@ Examples:
     ///
     /// Waits until the disk's chunks are on other nodes, while guests run. A disk that CIAS has
     /// formatted is then unmounted and leaves /etc/fstab. Also removes a disk that is dead or
-    /// missing, if each chunk has another copy. Erases nothing. Needs root.
+    /// missing, if each chunk has another copy. Erases no file system. Needs root.
+    ///
+    /// With Ceph, waits until other OSDs have the data, and then destroys the OSD and wipes its
+    /// disk. An OSD that is down is purged, if all data is available without it.
     #[command(after_long_help = after_help(&["cias disk remove /data/disk2 --dry-run", "cias disk remove /dev/sdc"]))]
     Remove {
-        /// The disk by any of its paths, or its mount point
+        /// The disk by any of its paths, its mount point, or its OSD such as osd.3
         disk: String,
         #[command(flatten)]
         confirm: ConfirmArgs,
@@ -93,6 +99,11 @@ fn list(root: &Sysroot, output: OutputArgs) -> Result<()> {
     let site = cias_site::installed::load(root)?;
     let _muted = cias_host::logging::mute();
     let runner = cias_platform::programs::quiet_runner();
-    let list = DataDisks::new(&site).list(&System::new(root.clone(), &runner))?;
+    let system = System::new(root.clone(), &runner);
+    let list = if site.ceph.enable {
+        ceph::disks::list(&system, &site)?
+    } else {
+        DataDisks::new(&site).list(&system)?
+    };
     print(output.json, &list, || list.to_string())
 }

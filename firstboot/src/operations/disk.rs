@@ -8,6 +8,7 @@ use nix::sys::statvfs::statvfs;
 use super::drain::{self, DRAIN_POLL_INTERVAL, STABLE_POLLS};
 use super::local_node::{Confirmation, LocalNode, SETTLE_TIMEOUT, confirm, refused};
 use super::report::OperationReport;
+use crate::ceph::disks::{OsdAddition, OsdDiskRemoval};
 use crate::services::disks::DataDisks;
 use crate::services::disks::record::{DiskRecord, MountState};
 use crate::services::moosefs::chunks::MetadataClient;
@@ -24,6 +25,10 @@ pub(crate) fn add(
     confirmation: Confirmation,
 ) -> Result<OperationReport> {
     let _lock = local_node.lock_operations()?;
+    if local_node.site.ceph.enable {
+        return add_osd(local_node, target, may_wipe, confirmation);
+    }
+
     let disks = DataDisks::new(&local_node.site);
     let addition = disks.plan_addition(local_node.system, target, may_wipe)?;
     let plan = OperationReport::from_steps([addition.describe()]);
@@ -49,6 +54,10 @@ pub(crate) fn remove(
 ) -> Result<OperationReport> {
     let _lock = local_node.lock_operations()?;
     let site = &local_node.site;
+    if site.ceph.enable {
+        return remove_osd(local_node, target, confirmation);
+    }
+
     let removal = DataDisks::new(site).plan_removal(local_node.system, target)?;
     let drain = DiskDrain::new(local_node, &removal.mount_point)?;
 
@@ -68,6 +77,41 @@ pub(crate) fn remove(
         drain.run()?;
     }
     removal.finish(local_node.system)?;
+    Ok(plan)
+}
+
+fn add_osd(
+    local_node: &LocalNode,
+    target: &str,
+    may_wipe: bool,
+    confirmation: Confirmation,
+) -> Result<OperationReport> {
+    let addition = OsdAddition::plan(local_node.system, &local_node.site, target, may_wipe)?;
+    let mut plan = OperationReport::from_steps([addition.describe()]);
+    if !confirm(confirmation, &plan, "yes")? {
+        return Ok(plan);
+    }
+
+    if !addition.run(local_node.system, &local_node.site)? {
+        plan.steps.push(
+            "the OSD follows once Ceph is ready: `cias status` shows what is missing".to_owned(),
+        );
+    }
+    // This ends the warning that the disk is not used.
+    local_node.converge()?;
+    Ok(plan)
+}
+
+fn remove_osd(
+    local_node: &LocalNode,
+    target: &str,
+    confirmation: Confirmation,
+) -> Result<OperationReport> {
+    let removal = OsdDiskRemoval::plan(local_node.system, &local_node.site, target)?;
+    let plan = OperationReport::from_steps(removal.describe());
+    if confirm(confirmation, &plan, "yes")? {
+        removal.run(local_node.system)?;
+    }
     Ok(plan)
 }
 

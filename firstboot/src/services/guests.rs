@@ -19,7 +19,7 @@ use cias_host::system::{Sysroot, System};
 use cias_platform::cluster::liveness;
 use cias_platform::cluster::members::Members;
 use cias_platform::guests::{commands, host, local};
-use cias_platform::{init, pmxcfs};
+use cias_platform::{ceph, init, pmxcfs};
 use cias_site::Site;
 use local::LocalGuest;
 
@@ -37,6 +37,10 @@ const START_TIMEOUT: Duration = Duration::from_mins(5);
 /// quarter of an hour, which is enough for a NAS to boot.
 const MAX_START_ATTEMPTS: u32 = 7;
 
+/// Trouble that Ceph still reports this long after the boot may be another pool's, so a start is then
+/// worth a try.
+const CEPH_START_TIME: Duration = Duration::from_mins(10);
+
 /// The name of the last step, which is repeated for some time if a guest does not start.
 pub(crate) const START_GUESTS_STEP: &str = "start the guests that do not run yet";
 
@@ -50,6 +54,8 @@ struct StartAttempt {
     failures: Vec<String>,
     /// Some guests can only start once `MooseFS` is mounted.
     needs_moosefs: bool,
+    /// What is wrong with Ceph, if some guests wait for it.
+    ceph_trouble: Option<String>,
 }
 
 /// The logic that both steps share.
@@ -110,8 +116,9 @@ impl GuestStarter {
         let has_moosefs =
             is_moosefs_mounted(root) || matches!(detect::installed_dialect(root), Ok(None));
         let waiting = guests.iter().filter(|guest| state.is_waiting(guest));
-        let (startable, blocked): (Vec<_>, Vec<_>) =
+        let (mut startable, blocked): (Vec<_>, Vec<_>) =
             waiting.partition(|guest| has_moosefs || !guest.is_on_moosefs);
+        let ceph_trouble = hold_back_for_ceph(system, &mut startable)?;
         let attempts = self.start_in_order(system, &startable)?;
 
         // Only the list of running guests counts, whatever the start command reported.
@@ -124,9 +131,13 @@ impl GuestStarter {
                 failures.push(format!("the guest {id} does not run ({reason})"));
             }
         }
+        let needs_ceph = guests
+            .iter()
+            .any(|guest| guest.is_on_ceph && state.is_waiting(guest));
         Ok(StartAttempt {
             failures,
             needs_moosefs: !blocked.is_empty(),
+            ceph_trouble: ceph_trouble.filter(|_| needs_ceph),
         })
     }
 
@@ -160,6 +171,21 @@ impl GuestStarter {
 pub(crate) fn is_autostart_pending(root: &Sysroot) -> bool {
     init::is_installed(root, host::of(root).guests_service())
         && !root.exists(autostart_state::GUESTS_STARTED_MARKER)
+}
+
+/// Takes out the `guests` whose start would hang in Ceph. Returns what is wrong with that.
+fn hold_back_for_ceph(system: &System, guests: &mut Vec<&LocalGuest>) -> Result<Option<String>> {
+    if !guests.iter().any(|guest| guest.is_on_ceph) {
+        return Ok(None);
+    }
+    let trouble = match ceph::availability_complaint(system) {
+        Ok(Some(complaint)) if system.runner.now() < CEPH_START_TIME => complaint,
+        Ok(complaint) => return Ok(complaint),
+        Err(error) if ErrorClass::of(&error) == ErrorClass::Interrupted => return Err(error),
+        Err(error) => format!("{error:#}"),
+    };
+    guests.retain(|guest| !guest.is_on_ceph);
+    Ok(Some(trouble))
 }
 
 /// Has Proxmox VE start a guest. Returns the error message if that fails.
@@ -331,6 +357,11 @@ impl Step for StartRemainingGuests {
                 return Err(ErrorClass::TryLater.error(format!(
                     "{MFS_MOUNT_POINT}: MooseFS is not mounted, so guests cannot start from it: \
                      `cias run` mounts it again"
+                )));
+            }
+            if let Some(trouble) = attempt.ceph_trouble {
+                return Err(ErrorClass::TryLater.error(format!(
+                    "guests wait for their pool in Ceph ({trouble}): `ceph status` shows more"
                 )));
             }
             warnings = self.retry_or_give_up(system, &attempt.failures)?;

@@ -327,3 +327,29 @@ fn the_system_volume_is_a_data_disk_and_the_disk_below_it_is_not() {
     assert_eq!(fs::read_to_string(chunk).unwrap(), "kept");
     assert_eq!(machine.fingerprint("eda"), below);
 }
+
+#[test]
+fn a_site_with_ceph_only_records_its_first_disks_and_never_releases_an_osd() {
+    needs_root!();
+    let site = site_with(
+        "[disks]\nwipe = \"all\"\nfirst_setup_only = true\n[moosefs]\nenable = false\n[ceph]\nenable = true\n",
+    );
+    let mut machine = node_with_guest();
+    machine.add("eda", 5 * GIB, |file| put_signature(file, "xfs"));
+    machine.add("edb", 5 * GIB, |_| ());
+    machine.add("edc", GIB, |_| ());
+    let label = "bluestore block device\n46c9fe12-a2e3-498f-955e-8fa0614a013d\n";
+    fs::write(machine.device("edb"), label).unwrap();
+    let before = disk(&machine, "eda");
+
+    let (todo, warnings) = boot(&machine, &site);
+    assert!(todo[0].starts_with("give /dev/eda"), "{todo:?}");
+    assert!(todo[1].starts_with("keep the OSD on /dev/edb"), "{todo:?}");
+    assert!(warnings[0].ends_with("at least 5 GiB"), "{warnings:?}");
+    assert_eq!(disk(&machine, "eda"), before);
+
+    machine.add("edd", 5 * GIB, |_| ());
+    let (todo, warnings) = boot(&machine, &site);
+    assert_eq!(todo, [""; 0]);
+    assert!(warnings[1].ends_with("waits for `cias disk add /dev/edd`"));
+}

@@ -52,7 +52,7 @@ impl DiskAddition {
     }
 }
 
-fn refusal(target: &str, why: &str) -> anyhow::Error {
+pub(crate) fn refusal(target: &str, why: &str) -> anyhow::Error {
     ErrorClass::Refused.error(format!("refused: {target} is left alone: {why}"))
 }
 

@@ -103,7 +103,7 @@ fn describe_match(root: &Sysroot, device: &DeviceName, disk: &Disk) -> Option<St
 }
 
 /// Whether `path` is the device `node`, a link to it, or another node with its number.
-pub(super) fn is_same_device(root: &Sysroot, path: &str, node: &Path) -> bool {
+pub(crate) fn is_same_device(root: &Sysroot, path: &str, node: &Path) -> bool {
     let node = root.path(&node.to_string_lossy());
     let (Ok(one), Ok(other)) = (root.path(path).metadata(), node.metadata()) else {
         return false;

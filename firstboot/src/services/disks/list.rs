@@ -7,6 +7,7 @@ use anyhow::Result;
 use cias_host::system::System;
 use cias_machine::data_disks::{DiskVerdict, PlannedDisk};
 use cias_machine::facts::disks::format_gigabytes;
+use cias_platform::ceph::OsdId;
 use serde::Serialize;
 
 use super::DataDisks;
@@ -15,21 +16,23 @@ use super::record::MountState;
 
 #[derive(Debug, Serialize)]
 pub struct DiskList {
-    disks: Vec<ListedDisk>,
+    pub(crate) disks: Vec<ListedDisk>,
 }
 
 /// A disk, or the mount point of a data disk that is missing.
 #[derive(Debug, Default, Serialize)]
-struct ListedDisk {
-    path: Option<PathBuf>,
+pub(crate) struct ListedDisk {
+    pub(crate) path: Option<PathBuf>,
     /// In bytes.
-    size: Option<u64>,
-    model: Option<String>,
-    serial: Option<String>,
+    pub(crate) size: Option<u64>,
+    pub(crate) model: Option<String>,
+    pub(crate) serial: Option<String>,
     /// One of the words that docs/reference/disks.md lists.
-    state: &'static str,
-    mount_points: Vec<String>,
-    reason: Option<String>,
+    pub(crate) state: &'static str,
+    pub(crate) mount_points: Vec<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) osds: Vec<OsdId>,
+    pub(crate) reason: Option<String>,
 }
 
 impl ListedDisk {
@@ -65,6 +68,7 @@ impl ListedDisk {
             serial: disk.serial.clone(),
             state,
             mount_points,
+            osds: Vec::new(),
             reason: reason.map(str::to_owned),
         }
     }
@@ -113,6 +117,7 @@ impl fmt::Display for DiskList {
         row(["DISK", "SIZE", "SERIAL", "STATE", ""])?;
         for disk in &self.disks {
             let mut notes = disk.mount_points.clone();
+            notes.extend(disk.osds.iter().map(|id| format!("osd.{id}")));
             notes.extend(disk.reason.clone());
             row([
                 &disk

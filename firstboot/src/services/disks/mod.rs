@@ -13,6 +13,7 @@ pub(crate) mod driver;
 pub(crate) mod errors;
 mod fstab;
 pub mod list;
+pub(crate) mod osd_disks;
 pub(crate) mod ownership;
 pub(crate) mod record;
 pub mod removal;
@@ -37,6 +38,7 @@ use cias_machine::install::preinstall::disk_lock::DiskLock;
 use cias_machine::install::preinstall::{disk_lock, inspect};
 use cias_platform::{Platform, pmxcfs};
 use cias_site::Site;
+pub(crate) use claims::is_same_device;
 use errors::ErrorTask;
 use fstab::Fstab;
 use ownership::DiskOwnership;
@@ -195,7 +197,10 @@ impl DataDisks {
             listed,
         );
         policy.wipe = wipe.unwrap_or(policy.wipe);
-        let disks = self.read_disks(system)?;
+        let mut disks = self.read_disks(system)?;
+        if self.site.ceph.enable {
+            disks.iter_mut().for_each(osd_disks::ignore_osd_volume);
+        }
         policy.takes_wiped_disks =
             disks.iter().any(Disk::is_blank_or_wiped) && is_first_setup(&system.root)?;
         // The administrator cannot delete a former storage, so that must not stop `cias disk add`.
@@ -213,6 +218,9 @@ impl DataDisks {
         }
 
         let mut plan = plan_data_disks(&disks, &policy, &names, &read_unfinished_formats(system)?);
+        if self.site.ceph.enable {
+            plan.iter_mut().for_each(PlannedDisk::restrict_to_osd);
+        }
         for planned in plan
             .iter_mut()
             .filter(|planned| planned.verdict == DiskVerdict::Format)
@@ -293,7 +301,7 @@ impl DataDisks {
     }
 }
 
-fn describe_contents(disk: &Disk) -> String {
+pub(crate) fn describe_contents(disk: &Disk) -> String {
     let found: Vec<String> = disk.signatures().map(ToString::to_string).collect();
     if found.is_empty() {
         return "no data".to_owned();
@@ -384,6 +392,10 @@ impl Step for DataDisks {
     }
 
     fn check(&self, system: &System) -> Result<StepFinding> {
+        if self.site.ceph.enable {
+            return self.check_osd_disks(system);
+        }
+
         let fstab = Fstab::parse(&system.root.read_text("/etc/fstab")?);
         let names_in_fstab = fstab.data_disk_names();
         let failures = self.failures().clone();
@@ -446,6 +458,11 @@ impl Step for DataDisks {
     }
 
     fn apply(&self, system: &System) -> Result<Vec<String>> {
+        if self.site.ceph.enable {
+            self.record_osd_disks(system)?;
+            return Ok(Vec::new());
+        }
+
         let lock = Self::lock_disks(system)?;
         let plan = self.inspect(system, &lock)?;
         let to_format: Vec<&PlannedDisk> = plan

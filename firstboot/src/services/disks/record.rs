@@ -8,6 +8,7 @@ use cias_host::system::Sysroot;
 use cias_machine::data_disks::FormatRecord;
 use serde::{Deserialize, Serialize};
 
+use super::osd_disks::OsdDisk;
 use crate::state::runtime::RUN_DIR;
 
 const RECORD_FILE: &str = "/var/lib/cias/disks.json";
@@ -37,6 +38,8 @@ pub(crate) struct DiskRecord {
     /// The disks that the plan of `cias setup` was to format. The first setup formats no others.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) confirmed_formats: Option<Vec<FormatRecord>>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) osd_disks: Vec<OsdDisk>,
 }
 
 impl DiskRecord {

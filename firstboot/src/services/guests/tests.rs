@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::sync::{Arc, Mutex};
 
-use cias_host::runner::Output;
+use cias_host::runner::{Output, Runner};
 use cias_host::testing::Tree;
 use cias_platform::programs::Fake;
 use cias_site::testing::example_site;
@@ -414,4 +414,36 @@ fn all_guests_run_after_an_interruption_at_any_point() {
             break;
         }
     }
+}
+
+#[test]
+fn a_guest_waits_for_its_pool_without_a_limit_and_holds_up_no_other() {
+    let node = node(&GUESTS.replace("a_mfs:", "pool:"));
+    fs::write(
+        node.tree.root().path(pmxcfs::STORAGE_CFG),
+        "rbd: pool\n\tpool guests\n",
+    )
+    .unwrap();
+    let assert_waits = |fake: &Fake| {
+        for _ in 0..=MAX_START_ATTEMPTS {
+            let error = node.run_with(fake).2.unwrap();
+            assert!(
+                error.to_string().contains("guests wait for their pool"),
+                "{error}"
+            );
+        }
+        assert_eq!(node.running_guests(), [100]);
+    };
+    assert_waits(&node.programs().fails("ceph", 1, "timed out"));
+
+    let troubled = node.programs().prints("ceph", "HEALTH_WARN 9 pgs down");
+    assert_waits(&troubled);
+    troubled.sleep(CEPH_START_TIME).unwrap();
+    node.broken.lock().unwrap().insert(101);
+    assert_waits(&troubled);
+
+    // The trouble that is left is another pool's.
+    node.broken.lock().unwrap().clear();
+    assert!(node.run_with(&troubled).2.is_none());
+    assert_eq!(node.running_guests(), [100, 101]);
 }

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use cias_site::DataFilesystem;
+use cias_site::ceph::MIN_OSD_GIB;
 pub use decide::{DATA_LABEL_PREFIX, DataDiskPolicy, DiskVerdict, decide_disk};
 
 use crate::facts::disks::Disk;
@@ -52,6 +53,26 @@ impl PlannedDisk {
             self.refuse(format!(
                 "it carries {found}, which no policy overwrites: clear it by hand if nobody needs it"
             ));
+        }
+    }
+
+    /// Adds the rules of a site with Ceph, which mounts no disk.
+    pub fn restrict_to_osd(&mut self) {
+        self.name = None;
+        match self.verdict {
+            DiskVerdict::Reuse { .. } => {
+                self.refuse(
+                    "it is a data disk of MooseFS: clear it by hand if nobody needs it".into(),
+                );
+            }
+            DiskVerdict::Format | DiskVerdict::Refuse(_)
+                if self.disk.is_system_volume() || self.disk.size < MIN_OSD_GIB << 30 =>
+            {
+                self.refuse(format!(
+                    "an OSD needs a whole disk of at least {MIN_OSD_GIB} GiB"
+                ));
+            }
+            _ => {}
         }
     }
 

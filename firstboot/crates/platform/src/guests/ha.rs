@@ -20,8 +20,8 @@ const RULES_FILE: &str = "/etc/pve/ha/rules.cfg";
 const OWN_COMMENT: &str = "added by CIAS";
 
 /// How often ha-manager tries to start a guest, about every ten seconds. After a power cut its
-/// disks are missing until `MooseFS` is mounted, and the default of one try would leave the guest in
-/// the state `error`.
+/// disks are missing until `MooseFS` is mounted or Ceph is up, and the default of one try would leave
+/// the guest in the state `error`.
 const START_ATTEMPTS: &str = "60";
 
 /// One resource of ha-manager.
@@ -84,6 +84,14 @@ pub fn ha_manager_guests(root: &Sysroot) -> Result<BTreeSet<u32>> {
         .filter(|(_, resource)| !resource.is_ignored)
         .map(|(id, _)| id)
         .collect())
+}
+
+/// Whether a guest is a resource in the state `disabled`, which only an administrator sets.
+pub fn is_disabled(root: &Sysroot, id: u32) -> Result<bool> {
+    let sections = parse_storage_cfg(&pmxcfs::read_or_empty(root, RESOURCES_FILE)?);
+    let section = sections.get(&id.to_string());
+    let state = section.and_then(|section| section.properties.get("state"));
+    Ok(state.is_some_and(|state| state == "disabled"))
 }
 
 /// The guests that rgmanager starts. Fails if the cluster's configuration is unreadable.

@@ -12,7 +12,7 @@ use cias_host::system::{Sysroot, System};
 use super::settings::GuestSettings;
 use super::{GuestKind, commands, ha, host};
 use crate::pmxcfs::{self, STORAGE_CFG};
-use crate::storage::{self, MOOSEFS_MOUNT_POINT};
+use crate::storage::{self, MOOSEFS_MOUNT_POINT, Storage};
 
 /// How long `list` may take on a busy node.
 const LIST_TIMEOUT: Duration = Duration::from_mins(2);
@@ -46,6 +46,7 @@ pub const VZDUMP_LOCK_FILE: &str = "/var/run/vzdump.lock";
 
 /// A guest of this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 pub struct LocalGuest {
     pub id: u32,
     pub kind: GuestKind,
@@ -57,13 +58,16 @@ pub struct LocalGuest {
     pub startup_delay: Duration,
     /// Whether the guest needs a file on `MooseFS`.
     pub is_on_moosefs: bool,
+    /// Whether the guest needs the cluster's own Ceph.
+    pub is_on_ceph: bool,
     /// Whether a backup has locked the guest.
     pub is_locked_by_backup: bool,
 }
 
 /// This node's guests, in the order in which Proxmox VE starts them.
 pub fn local_guests(root: &Sysroot) -> Result<Vec<LocalGuest>> {
-    let moosefs_storages = moosefs_storages(root)?;
+    let storage_cfg = files::read_editable(&root.path(STORAGE_CFG))?.unwrap_or_default();
+    let storages = storage::parse_storage_cfg(&storage_cfg);
     let managed_by_ha = ha::managed_guests(root)?;
 
     let mut guests = Vec::new();
@@ -79,13 +83,20 @@ pub fn local_guests(root: &Sysroot) -> Result<Vec<LocalGuest>> {
                 GuestKind::Vm => DEFAULT_STARTUP_DELAY,
                 GuestKind::OpenVz | GuestKind::Lxc => Duration::ZERO,
             };
+            let uses = |matches: fn(&Storage) -> bool| {
+                words_in_use(&settings)
+                    .filter_map(|word| storages.get(word.split_once(':')?.0))
+                    .any(matches)
+            };
             guests.push(LocalGuest {
                 id,
                 kind,
                 starts_at_boot: settings.starts_at_boot() && !managed_by_ha.contains(&id),
                 startup_order: startup.order.unwrap_or(u32::MAX),
                 startup_delay: startup.delay.unwrap_or(default_delay),
-                is_on_moosefs: needs_moosefs(&settings, &moosefs_storages),
+                is_on_moosefs: uses(is_moosefs_storage)
+                    || words_in_use(&settings).any(is_below_moosefs),
+                is_on_ceph: uses(is_own_ceph_storage),
                 is_locked_by_backup: settings.lock() == Some("backup"),
             });
         }
@@ -95,32 +106,24 @@ pub fn local_guests(root: &Sysroot) -> Result<Vec<LocalGuest>> {
     Ok(guests)
 }
 
-/// The ids of the storages whose directory is on `MooseFS`.
-fn moosefs_storages(root: &Sysroot) -> Result<BTreeSet<String>> {
-    let text = files::read_editable(&root.path(STORAGE_CFG))?.unwrap_or_default();
-    Ok(storage::parse_storage_cfg(&text)
-        .into_iter()
-        .filter(|(_, storage)| {
-            storage.directory().is_some_and(|directory| {
-                directory == MOOSEFS_MOUNT_POINT || is_below_moosefs(directory)
-            })
-        })
-        .map(|(id, _)| id)
-        .collect())
+fn is_moosefs_storage(storage: &Storage) -> bool {
+    storage
+        .directory()
+        .is_some_and(|directory| directory == MOOSEFS_MOUNT_POINT || is_below_moosefs(directory))
 }
 
-/// Whether any setting, `args` included, names a file on `MooseFS`. Detached disks do not count.
-fn needs_moosefs(settings: &GuestSettings, moosefs_storages: &BTreeSet<String>) -> bool {
+/// A storage on another cluster's Ceph names that cluster's monitors.
+fn is_own_ceph_storage(storage: &Storage) -> bool {
+    ["rbd", "cephfs"].contains(&storage.kind.as_str())
+        && !storage.properties.contains_key("monhost")
+}
+
+/// The words of all settings, `args` included, that may name a file. Detached disks do not count.
+fn words_in_use(settings: &GuestSettings) -> impl Iterator<Item = &str> {
     settings
         .entries()
         .filter(|(key, _)| !key.starts_with("unused"))
         .flat_map(|(_, value)| value.split([' ', ',', '=', '"']))
-        .any(|word| {
-            is_below_moosefs(word)
-                || word
-                    .split_once(':')
-                    .is_some_and(|(storage, _)| moosefs_storages.contains(storage))
-        })
 }
 
 fn is_below_moosefs(path: &str) -> bool {

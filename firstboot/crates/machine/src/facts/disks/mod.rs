@@ -154,6 +154,10 @@ impl Disk {
                 .all(|found| found.kind == SignatureKind::WipedGpt)
     }
 
+    pub fn carries_osd(&self) -> bool {
+        self.signatures().any(Signature::is_of_ceph)
+    }
+
     pub fn is_system_volume(&self) -> bool {
         self.path == Path::new(SYSTEM_VOLUME_PATH)
     }

@@ -11,6 +11,7 @@ pub(super) fn find_all(ends: &DiskEnds) -> Vec<Signature> {
         vmfs(ends),
         drbd(ends),
         bcache(ends),
+        bluestore(ends),
     ];
     let mut found: Vec<Signature> = single.into_iter().flatten().collect();
     found.extend(md(ends));
@@ -245,4 +246,13 @@ fn bcache(ends: &DiskEnds) -> Option<Signature> {
     ];
     ends.has_magic(4096 + 24, &MAGIC)
         .then(|| Signature::new(SignatureKind::Bcache, 4096))
+}
+
+/// The label begins with two lines of text, of which the second is the OSD's UUID.
+fn bluestore(ends: &DiskEnds) -> Option<Signature> {
+    const MAGIC: &[u8] = b"bluestore block device\n";
+    ends.has_magic(0, MAGIC).then(|| Signature {
+        uuid: ends.bytes_at(MAGIC.len() as u64, 36).map(decode_label),
+        ..Signature::new(SignatureKind::Bluestore, 0)
+    })
 }

@@ -56,6 +56,8 @@ pub enum SignatureKind {
     /// A disk that DRBD mirrors to another server.
     Drbd,
     Bcache,
+    /// An OSD of Ceph without LVM below it.
+    Bluestore,
     Zfs,
     /// A GUID partition table, first or second copy.
     Gpt,
@@ -78,6 +80,7 @@ impl SignatureKind {
                 | Self::Vmfs
                 | Self::Drbd
                 | Self::Bcache
+                | Self::Bluestore
                 | Self::Zfs
                 | Self::Luks
         )
@@ -104,6 +107,7 @@ impl fmt::Display for SignatureKind {
             Self::Vmfs => "VMFS datastore",
             Self::Drbd => "DRBD disk",
             Self::Bcache => "bcache disk",
+            Self::Bluestore => "Ceph OSD",
             Self::Zfs => "ZFS label",
             Self::Gpt => "GPT",
             Self::DosTable => "DOS partition table",
@@ -164,6 +168,13 @@ impl Signature {
                 .group
                 .as_ref()
                 .is_some_and(|group| group.member_count > Some(1))
+    }
+
+    /// Whether this is an OSD, or a member of a volume group that `ceph-volume` has named.
+    pub fn is_of_ceph(&self) -> bool {
+        let group = self.group.as_ref();
+        self.kind == SignatureKind::Bluestore
+            || group.is_some_and(|group| group.name.starts_with("ceph-"))
     }
 
     fn new(kind: SignatureKind, offset: u64) -> Self {

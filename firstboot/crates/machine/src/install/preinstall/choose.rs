@@ -447,8 +447,7 @@ fn has_data_disk_label(disk: &Disk) -> bool {
 }
 
 fn is_of_ceph_or_zfs(found: &Signature) -> bool {
-    let group = found.group.as_ref();
-    found.kind == SignatureKind::Zfs || group.is_some_and(|group| group.name.starts_with("ceph-"))
+    found.kind == SignatureKind::Zfs || found.is_of_ceph()
 }
 
 /// Why the site's filter leaves the disk out.

@@ -267,7 +267,7 @@ fn forget_partitions(system: &System, disk: &Disk) -> Result<()> {
 
 /// Waits until udev has handled what was closed or removed, since it opens devices for that.
 /// Without udev there is no wait. Fails only if this program is asked to stop.
-pub(crate) fn wait_for_udev(system: &System) -> Result<()> {
+pub fn wait_for_udev(system: &System) -> Result<()> {
     let call = Command::new("udevadm")
         .args(["settle", "--timeout=10"])
         .timeout(Duration::from_secs(30));

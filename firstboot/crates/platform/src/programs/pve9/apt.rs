@@ -11,6 +11,8 @@ pub(super) const ROWS: &[ProgramSpec] = &[
         options: &[
             "update",
             "full-upgrade",
+            "install",
+            "--no-remove",
             "--error-on",
             "--simulate",
             "--download-only",

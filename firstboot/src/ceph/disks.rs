@@ -1,0 +1,298 @@
+//! What `cias disk` shows and does on a site with Ceph.
+
+use anyhow::{Context, Result};
+use cias_host::outcome::ErrorClass;
+use cias_host::system::System;
+use cias_machine::data_disks::{DiskVerdict, PlannedDisk};
+use cias_machine::facts::disks::Disk;
+use cias_platform::ceph::{self, CephDaemons, Osd, OsdChange, OsdId, forming};
+use cias_site::Site;
+
+use super::removal::OsdRemoval;
+use super::setup::osds::{self, OsdInventory};
+use crate::services::disks::addition::refusal;
+use crate::services::disks::list::{DiskList, ListedDisk};
+use crate::services::disks::osd_disks::{OsdDisk, OsdDiskState};
+use crate::services::disks::record::DiskRecord;
+use crate::services::disks::{DataDisks, describe_contents, is_same_device};
+use crate::state::journal;
+
+/// This node's disks and OSDs.
+struct NodeDisks {
+    candidates: Vec<PlannedDisk>,
+    inventory: OsdInventory,
+    /// The OSDs that last ran on this node, whether or not their disks are still there.
+    own_ids: Vec<OsdId>,
+}
+
+impl NodeDisks {
+    fn read(system: &System, site: &Site) -> Result<Self> {
+        let root = &system.root;
+        let mut disks = Self {
+            candidates: DataDisks::new(site).osd_candidates(system)?,
+            inventory: OsdInventory::default(),
+            own_ids: Vec::new(),
+        };
+        let has_osd = disks.candidates.iter().any(|it| it.disk.carries_osd());
+        if ceph::is_set_up(root)? && (has_osd || forming::installed_major(root)?.is_some()) {
+            disks.inventory = OsdInventory::read(system).context("asking Ceph for its OSDs")?;
+            disks.own_ids = CephDaemons::read(system)?.osds_on(&journal::read_identity(root)?.name);
+        }
+        Ok(disks)
+    }
+
+    fn find(&self, system: &System, target: &str) -> Result<&PlannedDisk> {
+        let is_target = |it: &&PlannedDisk| is_same_device(&system.root, target, &it.disk.path);
+        self.candidates.iter().find(is_target).ok_or_else(|| {
+            ErrorClass::BadInput.error(format!(
+                "this node has no disk {target}: `cias disk list` shows its disks and OSDs"
+            ))
+        })
+    }
+
+    /// The OSDs on `disk` that may have data.
+    fn used_ids(&self, disk: &Disk) -> Vec<OsdId> {
+        let mut osds = self.inventory.osds_on(disk);
+        osds.retain(|osd| !osd.has_never_run());
+        osds.iter().map(|osd| osd.id).collect()
+    }
+
+    fn disk_of(&self, id: OsdId) -> Option<&Disk> {
+        let mut disks = self.candidates.iter().map(|it| &it.disk);
+        disks.find(|disk| self.used_ids(disk).contains(&id))
+    }
+}
+
+pub(crate) fn list(system: &System, site: &Site) -> Result<DiskList> {
+    let mut list = DataDisks::new(site).list(system)?;
+    let disks = match NodeDisks::read(system, site) {
+        Ok(disks) => disks,
+        // The serial numbers are needed most when Ceph does not answer.
+        Err(error) => {
+            for row in list.disks.iter_mut().filter(|it| it.state != "system") {
+                row.state = "unknown";
+                row.reason = Some(format!("{error:#}"));
+            }
+            return Ok(list);
+        }
+    };
+    let record = DiskRecord::read(&system.root)?;
+    for planned in &disks.candidates {
+        let disk = &planned.disk;
+        let row = list
+            .disks
+            .iter_mut()
+            .find(|it| it.path.as_ref() == Some(&disk.path));
+        let osds = disks.inventory.osds_on(disk);
+        let usage = describe_use(planned, record.osd_disk(disk), &osds);
+        if let (Some(row), Some(usage)) = (row, usage) {
+            (row.state, row.reason) = usage;
+            row.osds = osds.iter().map(|osd| osd.id).collect();
+        }
+    }
+
+    for &id in disks
+        .own_ids
+        .iter()
+        .filter(|id| disks.disk_of(**id).is_none())
+    {
+        list.disks.push(ListedDisk {
+            state: "missing",
+            osds: vec![id],
+            reason: Some(format!(
+                "if its disk is dead, run `cias disk remove osd.{id}`"
+            )),
+            ..ListedDisk::default()
+        });
+    }
+    Ok(list)
+}
+
+/// The state of a disk and its reason, unless the disk has nothing to do with Ceph.
+fn describe_use(
+    planned: &PlannedDisk,
+    entry: Option<&OsdDisk>,
+    osds: &[Osd],
+) -> Option<(&'static str, Option<String>)> {
+    let path = planned.disk.path.display();
+    let (state, reason) = if osds.iter().any(|osd| !osd.is_up()) {
+        (
+            "down",
+            format!("if the disk is dead, run `cias disk remove {path}`"),
+        )
+    } else if osds.iter().any(|osd| !osd.is_in()) {
+        (
+            "draining",
+            "`cias disk remove` goes on, `cias disk add` calls it off".to_owned(),
+        )
+    } else if !osds.is_empty() {
+        return Some(("data", None));
+    } else if planned.verdict != DiskVerdict::Format {
+        return None;
+    } else if entry.is_some_and(OsdDisk::awaits_osd) {
+        (
+            "pending",
+            "it gets an OSD; `cias status` shows what that waits for".to_owned(),
+        )
+    } else if planned.disk.carries_osd() {
+        (
+            "unused",
+            format!(
+                "this cluster does not know its OSD; `cias disk add {path} --wipe` would overwrite it"
+            ),
+        )
+    } else if entry.is_some() {
+        ("unused", format!("it waits for `cias disk add {path}`"))
+    } else {
+        return None;
+    };
+    Some((state, Some(reason)))
+}
+
+/// The plan of `cias disk add`.
+pub(crate) struct OsdAddition {
+    disk: Disk,
+    /// The cluster's OSDs on the disk. With any, nothing is erased.
+    kept_ids: Vec<OsdId>,
+}
+
+impl OsdAddition {
+    pub(crate) fn plan(system: &System, site: &Site, target: &str, may_wipe: bool) -> Result<Self> {
+        let disks = NodeDisks::read(system, site)?;
+        let PlannedDisk { disk, verdict, .. } = disks.find(system, target)?;
+        let kept_ids = disks.used_ids(disk);
+        match verdict {
+            _ if !kept_ids.is_empty() => {}
+            DiskVerdict::Format if may_wipe || disk.is_blank_or_wiped() => {}
+            DiskVerdict::System => return Err(refusal(target, "it holds the system")),
+            DiskVerdict::Refuse(reason) => return Err(refusal(target, reason)),
+            DiskVerdict::Format | DiskVerdict::Reuse { .. } => {
+                let why = format!(
+                    "it is not blank ({}); --wipe would overwrite it",
+                    describe_contents(disk)
+                );
+                return Err(refusal(target, &why));
+            }
+        }
+        Ok(Self {
+            disk: disk.clone(),
+            kept_ids,
+        })
+    }
+
+    pub(crate) fn describe(&self) -> String {
+        let disk = self.disk.describe();
+        match self.kept_ids.first() {
+            Some(id) => format!("{disk}, which has osd.{id}, is used as it is"),
+            None => format!(
+                "{disk}, which holds {}, is ERASED and gets an OSD",
+                describe_contents(&self.disk)
+            ),
+        }
+    }
+
+    /// Returns `false` if the disk must wait for the setup of Ceph.
+    pub(crate) fn run(&self, system: &System, site: &Site) -> Result<bool> {
+        let root = &system.root;
+        let state = if self.kept_ids.is_empty() {
+            OsdDiskState::Released
+        } else {
+            OsdDiskState::Found
+        };
+        let _lock = osds::lock(root)?;
+        // Only the contents that the plan has shown are released.
+        DiskRecord::set_osd_disk(root, &self.disk, state)?;
+        ceph::change_osds(system, OsdChange::MarkIn, &self.kept_ids)?;
+        if !super::setup::accepts_osds(system, site)? {
+            return Ok(false);
+        }
+
+        let entry = OsdDisk::new(&self.disk, state);
+        if !osds::settle_disk(system, site, &entry, &|message| log::info!("{message}"))? {
+            return Err(refusal(
+                &self.disk.path.to_string_lossy(),
+                "it has changed since the plan was shown",
+            ));
+        }
+        Ok(true)
+    }
+}
+
+/// The plan of `cias disk remove`.
+pub(crate) struct OsdDiskRemoval {
+    /// `None` if the disk is missing or unreadable.
+    disk: Option<Disk>,
+    /// `None` if the disk still waits for its OSD.
+    osds: Option<OsdRemoval>,
+}
+
+impl OsdDiskRemoval {
+    /// `target` is a disk, or an OSD such as `osd.3`.
+    pub(crate) fn plan(system: &System, site: &Site, target: &str) -> Result<Self> {
+        let disks = NodeDisks::read(system, site)?;
+        if let Some(id) = disks
+            .own_ids
+            .iter()
+            .find(|id| target == format!("osd.{id}"))
+        {
+            return Ok(Self {
+                disk: disks.disk_of(*id).cloned(),
+                osds: Some(OsdRemoval::plan(system, &[*id])?),
+            });
+        }
+
+        let disk = &disks.find(system, target)?.disk;
+        let ids: Vec<OsdId> = disks
+            .inventory
+            .osds_on(disk)
+            .iter()
+            .map(|osd| osd.id)
+            .collect();
+        let osds = if ids.is_empty() {
+            require_waiting(
+                system,
+                disk,
+                "no OSD of this cluster was found on it; `cias disk list` names the OSD of a dead disk",
+            )?;
+            None
+        } else {
+            Some(OsdRemoval::plan(system, &ids)?)
+        };
+        Ok(Self {
+            disk: Some(disk.clone()),
+            osds,
+        })
+    }
+
+    pub(crate) fn describe(&self) -> Vec<String> {
+        let mut lines: Vec<String> = self.osds.iter().flat_map(OsdRemoval::describe).collect();
+        if let Some(disk) = &self.disk {
+            lines.push(format!(
+                "{} stays unused until `cias disk add`",
+                disk.describe()
+            ));
+        }
+        lines
+    }
+
+    pub(crate) fn run(&self, system: &System) -> Result<()> {
+        if let Some(disk) = &self.disk {
+            let _lock = osds::lock(&system.root)?;
+            if self.osds.is_none() {
+                require_waiting(system, disk, "it has changed since the plan was shown")?;
+            }
+            DiskRecord::set_osd_disk(&system.root, disk, OsdDiskState::Settled)?;
+        }
+        match &self.osds {
+            Some(osds) => osds.run(system),
+            None => Ok(()),
+        }
+    }
+}
+
+fn require_waiting(system: &System, disk: &Disk, otherwise: &str) -> Result<()> {
+    match DiskRecord::read(&system.root)?.osd_disk(disk) {
+        Some(entry) if entry.state != OsdDiskState::Settled => Ok(()),
+        _ => Err(refusal(&disk.path.to_string_lossy(), otherwise)),
+    }
+}

@@ -1,0 +1,160 @@
+//! Sets Ceph up on a site with `ceph.enable` (docs/dev/ceph.md).
+//!
+//! Each node's agent makes that node's own daemons, so a change of Master interrupts nothing. This
+//! is no step of `cias run`, because the first node must be ready before the third can join.
+
+pub(super) mod osds;
+mod pass;
+mod plan;
+mod record;
+#[cfg(test)]
+mod tests;
+
+use std::time::Duration;
+
+use anyhow::Result;
+use cias_host::system::{Sysroot, System};
+use cias_host::{clock, files};
+use cias_platform::ceph::forming;
+use cias_platform::cluster::liveness;
+use cias_platform::pmxcfs::cias::PENDING_REMOVALS;
+use cias_platform::{init, programs};
+use cias_site::Site;
+use serde::{Deserialize, Serialize};
+
+use self::pass::{Pass, PassResult};
+use self::record::ClusterStage;
+use crate::cluster::{nodes, peers, site_file};
+use crate::services::disks::osd_disks::OsdDiskState;
+use crate::services::disks::record::DiskRecord;
+use crate::state::journal;
+
+/// Holds a [`SetupProgress`] while this node has work left.
+const PROGRESS_FILE: &str = "/run/cias/ceph-setup.json";
+
+pub(crate) const BUSY_INTERVAL: Duration = Duration::from_secs(2);
+const IDLE_INTERVAL: Duration = Duration::from_secs(15);
+const MAX_RETRY_DELAY: Duration = Duration::from_mins(1);
+
+/// A join or an election of the monitors makes single commands fail.
+const TOLERATED_FAILURES: u32 = 3;
+
+/// What is missing of Ceph, as this node sees it.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct SetupProgress {
+    pub(crate) message: String,
+    pub(crate) keeps_failing: bool,
+}
+
+impl SetupProgress {
+    /// `None` once the pool exists, and this node has its daemons.
+    pub(crate) fn read(root: &Sysroot) -> Result<Option<Self>> {
+        if let Some(progress) = root.try_read_json(PROGRESS_FILE)? {
+            return Ok(Some(progress));
+        }
+
+        // The agent has not begun, as on a reinstalled server that is still in maintenance.
+        let disks = DiskRecord::read(root)?.osd_disks;
+        let has_work = disks.iter().any(|it| it.state != OsdDiskState::Settled)
+            || ClusterStage::read(root)? != ClusterStage::Done;
+        let message = if root.exists(&peers::maintenance_marker(
+            &journal::read_identity(root)?.name,
+        )) {
+            "Ceph's setup waits for `cias maintenance off`"
+        } else {
+            "Ceph is not set up yet"
+        };
+        Ok(has_work.then(|| Self {
+            message: message.to_owned(),
+            keeps_failing: false,
+        }))
+    }
+}
+
+/// The agent's part of the setup.
+#[derive(Default)]
+pub(crate) struct CephSetup {
+    /// How many passes in a row have failed.
+    failures: u32,
+    /// The monotonic time before which no pass begins.
+    next_pass: Duration,
+}
+
+impl CephSetup {
+    /// Does all that is due on this node. Ceph is asked only if there is work.
+    pub(crate) fn advance(&mut self, root: &Sysroot) -> Result<()> {
+        while clock::monotonic() >= self.next_pass && may_act(root)? {
+            let result = self.run_pass(root);
+            self.failures = if result.is_err() {
+                self.failures + 1
+            } else {
+                0
+            };
+            let (pause, missing) = match result {
+                Ok(PassResult::Advanced) => continue,
+                Ok(PassResult::Done) => (IDLE_INTERVAL, None),
+                Ok(PassResult::Waiting(reason)) => (BUSY_INTERVAL, Some(reason)),
+                Err(error) => (
+                    BUSY_INTERVAL * 2_u32.saturating_pow(self.failures),
+                    Some(format!("{error:#}")),
+                ),
+            };
+            self.next_pass = clock::monotonic() + pause.min(MAX_RETRY_DELAY);
+            match missing {
+                Some(message) => self.publish(root, &message)?,
+                None => files::remove(&root.path(PROGRESS_FILE))?,
+            }
+        }
+        Ok(())
+    }
+
+    fn run_pass(&self, root: &Sysroot) -> Result<PassResult> {
+        let announce = |message: &str| {
+            // Another try must not hide why the last one has failed.
+            if self.failures == 0
+                && let Err(error) = self.publish(root, message)
+            {
+                log::warn!("{error:#}");
+            }
+        };
+
+        let runner = programs::quiet_runner();
+        let system = System::new(root.clone(), &runner);
+        Pass::new(&system, &cias_site::installed::load(root)?, &announce)?.run()
+    }
+
+    fn publish(&self, root: &Sysroot, message: &str) -> Result<()> {
+        let progress = SetupProgress {
+            message: message.to_owned(),
+            keeps_failing: self.failures > TOLERATED_FAILURES,
+        };
+        if files::write_if_changed(
+            &root.path(PROGRESS_FILE),
+            serde_json::to_vec(&progress)?,
+            0o644,
+        )? {
+            log::info!("ceph: {message}");
+        }
+        Ok(())
+    }
+}
+
+/// Whether Ceph and this node's packages are ready for an OSD.
+pub(super) fn accepts_osds(system: &System, site: &Site) -> Result<bool> {
+    let view = Pass::new(system, site, &|_| {})?.read_view()?;
+    Ok(view.precondition(site.ceph.release).is_none() && view.accepts_osds())
+}
+
+/// The rest of this node's setup is not awaited, because its last step may wait for Ceph.
+fn may_act(root: &Sysroot) -> Result<bool> {
+    let name = &journal::read_identity(root)?.name;
+    Ok(DiskRecord::read(root)?.is_first_setup_over
+        && !init::is_shutting_down(root)
+        && liveness::is_writable(root)
+        // The other nodes read only the reports of members.
+        && nodes::read(root)?.iter().any(|row| row.name == *name && row.is_member())
+        && !site_file::is_behind(root, name)?
+        && !root.try_exists(&peers::maintenance_marker(name))?
+        && !root.try_exists(&format!("{PENDING_REMOVALS}/{name}"))?
+        && !forming::is_being_changed(root))
+}

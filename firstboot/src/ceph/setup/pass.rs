@@ -1,0 +1,266 @@
+//! One pass of a node's setup: it reads the state, and carries out the tasks that are due.
+
+use std::net::Ipv4Addr;
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail, ensure};
+use cias_host::system::System;
+use cias_host::wait::Wait;
+use cias_platform::ceph::{self, CephConf, CephDaemons, CephStatus, OsdMap, forming};
+use cias_platform::{init, pmxcfs, storage};
+use cias_site::Site;
+use cias_site::ceph::{MIN_NODES, POOL};
+
+use super::osds;
+use super::plan::{Node, SetupView, Task};
+use super::record::{self, ClusterStage, NodeReport, Seat};
+use crate::cluster::nodes;
+use crate::state::journal;
+
+const QUORUM_TIMEOUT: Duration = Duration::from_mins(1);
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum PassResult {
+    Done,
+    /// A task is done, and the next may be due.
+    Advanced,
+    Waiting(String),
+}
+
+pub(super) struct Pass<'a> {
+    pub(super) system: &'a System<'a>,
+    pub(super) site: &'a Site,
+    pub(super) name: String,
+    pub(super) lan_address: Ipv4Addr,
+    /// The other nodes, each with whether it is online and not in maintenance.
+    pub(super) others: Vec<(String, bool)>,
+    /// Is told what the node begins to do.
+    pub(super) announce: &'a dyn Fn(&str),
+}
+
+impl<'a> Pass<'a> {
+    pub(super) fn new(
+        system: &'a System<'a>,
+        site: &'a Site,
+        announce: &'a dyn Fn(&str),
+    ) -> Result<Self> {
+        let identity = journal::read_identity(&system.root)?;
+        let others = nodes::read(&system.root)?
+            .into_iter()
+            .filter(|row| row.is_member() && row.name != identity.name)
+            .map(|row| (row.name, row.online && !row.in_maintenance))
+            .collect();
+        Ok(Self {
+            system,
+            site,
+            name: identity.name,
+            lan_address: identity.address,
+            others,
+            announce,
+        })
+    }
+
+    pub(super) fn run(&self) -> Result<PassResult> {
+        self.publish_report()?;
+        let view = self.read_view()?;
+        if let Some(task) = view.precondition(self.site.ceph.release) {
+            return self.carry_out(&view, Some(task));
+        }
+
+        // A monitor or a disk that fails must not hold up the rest.
+        let monitor = self.carry_out(&view, view.monitor_task());
+        let disks = if view.accepts_osds() {
+            osds::settle_disks(self.system, self.site, self.announce)
+        } else {
+            Ok(())
+        };
+        let pool = self.carry_out(&view, view.pool_task());
+
+        let monitor = monitor?;
+        disks?;
+        let pool = pool?;
+        Ok(if monitor == PassResult::Done {
+            pool
+        } else {
+            monitor
+        })
+    }
+
+    fn publish_report(&self) -> Result<()> {
+        let root = &self.system.root;
+        let major = forming::installed_major(root)?;
+        let old_osd_disks = if ceph::is_set_up(root)? {
+            Vec::new()
+        } else {
+            osds::unreleased_osd_disks(self.system, self.site)?
+        };
+        NodeReport::update(root, &self.name, |report| {
+            report.major = major;
+            report.old_osd_disks = old_osd_disks;
+        })
+    }
+
+    pub(super) fn read_view(&self) -> Result<SetupView> {
+        let root = &self.system.root;
+        let read_node = |name: &str, is_available| {
+            Ok(Node {
+                name: name.to_owned(),
+                is_available,
+                report: NodeReport::read(root, name)?,
+            })
+        };
+        let others = self
+            .others
+            .iter()
+            .map(|(name, is_available)| read_node(name, *is_available));
+        let others = others.collect::<Result<_>>()?;
+        // `ceph.conf` is read last, because it is written before the records.
+        let stage = ClusterStage::read(root)?;
+        let conf = CephConf::read(root)?;
+        Ok(SetupView {
+            me: read_node(&self.name, true)?,
+            others,
+            stage,
+            has_monitors: conf.as_ref().is_some_and(CephConf::has_monitors),
+            configured_monitors: conf.map(|it| it.monitor_names()).unwrap_or_default(),
+            has_osds: forming::has_osds(root)?,
+            has_monitor_store: forming::has_monitor_store(root, &self.name)?,
+        })
+    }
+
+    fn carry_out(&self, view: &SetupView, task: Option<Task>) -> Result<PassResult> {
+        match task {
+            None => return Ok(PassResult::Done),
+            Some(Task::Wait(reason)) => return Ok(PassResult::Waiting(reason)),
+            Some(Task::Refuse(reason)) => bail!(reason),
+            Some(Task::Install(release)) => {
+                (self.announce)("installing Ceph's packages");
+                let repository = self.site.ceph_repository();
+                forming::install(self.system, release, repository).with_context(|| {
+                    format!("Ceph waits for its packages from the {repository} repository")
+                })?;
+                ensure!(
+                    forming::installed_major(&self.system.root)?.is_some(),
+                    "`pveceph install` has left Ceph incomplete: `dpkg --audit` shows why"
+                );
+            }
+            Some(Task::SetSeat(seat)) => self.change_seat(view, seat)?,
+            Some(Task::CreateMonitor) => {
+                self.create_monitor(view).context("making Ceph's monitor")?;
+            }
+            Some(Task::FinishMonitor) => {
+                self.finish_monitor(view)
+                    .context("starting Ceph's monitor and manager")?;
+            }
+            Some(Task::CreatePool) => return self.create_pool().context("making Ceph's pool"),
+        }
+        Ok(PassResult::Advanced)
+    }
+
+    fn change_seat(&self, view: &SetupView, seat: Seat) -> Result<()> {
+        // A node that cannot reach Ceph must not keep the seat from one that can.
+        if seat == Seat::Begun && view.has_monitors {
+            ceph::monitors(self.system).context(
+                "this node's monitor waits for a quorum of the others; if most are lost, do not \
+                 reinstall the last one, because Ceph can be recovered from it",
+            )?;
+        }
+        record::with_lock(&self.system.root, || {
+            // Another node may have been quicker.
+            if self.read_view()?.monitor_task() == Some(Task::SetSeat(seat)) {
+                self.set_seat(seat)?;
+            }
+            Ok(())
+        })
+    }
+
+    fn set_seat(&self, seat: Seat) -> Result<()> {
+        NodeReport::update(&self.system.root, &self.name, |report| report.seat = seat)
+    }
+
+    fn is_in_quorum(&self) -> Result<bool> {
+        let quorum = CephStatus::read(self.system)?.quorum_names;
+        Ok(quorum.contains(&self.name))
+    }
+
+    fn create_monitor(&self, view: &SetupView) -> Result<()> {
+        (self.announce)("making Ceph's monitor and manager");
+        if !view.has_monitors {
+            forming::initialise(self.system, self.site.ceph_network())?;
+        } else if self.is_in_quorum()? {
+            // The administrator has made this monitor, or has taken its section out of `ceph.conf`.
+            ensure!(
+                view.has_monitor_store,
+                "mon.{} runs, but not from this node's disk",
+                self.name
+            );
+            return self.finish_monitor(view);
+        } else {
+            // Ceph still counts on the monitor that a reinstalled server has lost.
+            ceph::remove_monitor(self.system, &self.name)?;
+        }
+        let address = self.site.ceph_address_of(self.lan_address);
+        forming::create_monitor(self.system, &self.name, address)
+    }
+
+    fn finish_monitor(&self, view: &SetupView) -> Result<()> {
+        let Self { system, name, .. } = self;
+        forming::start_monitor(system, name)?;
+        let has_joined = Wait::new(system.runner, QUORUM_TIMEOUT).until(|| self.is_in_quorum())?;
+        ensure!(
+            has_joined,
+            "mon.{name} does not join the quorum: {} shows why",
+            init::log_advice(&system.root, &format!("ceph-mon@{name}"))
+        );
+
+        if view.stage == ClusterStage::New {
+            forming::refuse_insecure_clients(system)?;
+            ClusterStage::HasMonitor.record(&system.root)?;
+        }
+        forming::ensure_manager(system, name)?;
+        forming::sync_system_disk(system)?;
+        self.set_seat(Seat::Done)
+    }
+
+    fn create_pool(&self) -> Result<PassResult> {
+        let root = &self.system.root;
+        let daemons = CephDaemons::read(self.system)?;
+        let hosts = daemons.osd_hosts();
+        if hosts.len() < MIN_NODES {
+            let names = self.others.iter().map(|(name, _)| name.as_str());
+            let lacking: Vec<&str> = [self.name.as_str()]
+                .into_iter()
+                .chain(names)
+                .filter(|it| !hosts.contains(it))
+                .collect();
+            return Ok(PassResult::Waiting(format!(
+                "Ceph waits for OSDs on {MIN_NODES} nodes, and has none on {}: `cias disk list` there shows the disks",
+                lacking.join(", ")
+            )));
+        }
+
+        let has_pool = OsdMap::read(self.system)?
+            .pools
+            .iter()
+            .any(|it| it.name == POOL);
+        let storages = pmxcfs::read_or_empty(root, pmxcfs::STORAGE_CFG)?;
+        let has_storage = storage::parse_storage_cfg(&storages).contains_key(POOL);
+        let is_due = match ClusterStage::read(root)? {
+            ClusterStage::Done => false,
+            ClusterStage::PoolBegun => !has_storage,
+            // A pool that exists by now is the administrator's.
+            ClusterStage::New | ClusterStage::HasMonitor => !has_pool,
+        };
+        if is_due {
+            ensure!(
+                !has_storage,
+                "another storage is named {POOL}: `pvesm remove {POOL}` frees the name"
+            );
+            (self.announce)("making Ceph's pool");
+            ClusterStage::PoolBegun.record(root)?;
+            forming::create_pool(self.system, POOL)?;
+        }
+        ClusterStage::Done.record(root)?;
+        Ok(PassResult::Advanced)
+    }
+}

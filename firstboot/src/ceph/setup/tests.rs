@@ -1,0 +1,590 @@
+//! The setup on simulated nodes. Their `pveceph` has the steps and the refusals of the real one, and
+//! the power can fail between any two steps.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::net::Ipv4Addr;
+use std::os::unix::fs::symlink;
+use std::sync::{Mutex, MutexGuard};
+
+use anyhow::{Result, ensure};
+use cias_host::runner::{Command, Output, Runner, table};
+use cias_host::system::{Sysroot, System};
+use cias_host::testing::Tree;
+use cias_host::testing::cluster::put;
+use cias_machine::data_disks::{DiskVerdict, PlannedDisk};
+use cias_machine::facts::disks::testing::{disk, member, signature};
+use cias_machine::facts::disks::{Disk, DiskSignatures};
+use cias_machine::facts::signatures::SignatureKind;
+use cias_platform::ceph::{self, CEPH_CONF, CephConf, Osd};
+use cias_platform::pmxcfs::{self, STORAGE_CFG};
+use cias_platform::programs::PVE9_PROGRAMS;
+use cias_site::{DataFilesystem, Site};
+use serde_json::json;
+
+use super::osds::{DiskTask, decide};
+use super::pass::{Pass, PassResult};
+use super::record::NodeReport;
+use crate::services::disks::osd_disks::{OsdDisk, OsdDiskState};
+
+const MONITOR_KEYRING: &str = "/etc/pve/priv/ceph.mon.keyring";
+
+#[derive(Default)]
+struct World {
+    monitor_map: BTreeSet<String>,
+    enabled_units: BTreeSet<String>,
+    running_units: BTreeSet<String>,
+    inits: u32,
+    pools: BTreeSet<String>,
+    refuses_insecure_clients: bool,
+    is_repository_down: bool,
+    /// The power of the node that is at work fails after so many steps.
+    steps_left: usize,
+}
+
+impl World {
+    fn step(&mut self) -> Result<()> {
+        ensure!(self.steps_left > 0, "power cut");
+        self.steps_left -= 1;
+        Ok(())
+    }
+
+    fn running(&self, prefix: &str) -> Vec<&str> {
+        self.running_units
+            .iter()
+            .filter_map(|unit| unit.strip_prefix(prefix))
+            .collect()
+    }
+
+    fn require_quorum(&self) -> Result<()> {
+        ensure!(
+            self.running("ceph-mon@").len() * 2 > self.monitor_map.len(),
+            "timed out"
+        );
+        Ok(())
+    }
+
+    fn systemctl(&mut self, verb: &str, unit: &str) -> Result<()> {
+        self.step()?;
+        match verb {
+            "enable" => self.enabled_units.extend([unit.to_owned()]),
+            "disable" => self.enabled_units.retain(|it| it != unit),
+            "stop" => self.running_units.retain(|it| it != unit),
+            "start" => {
+                self.running_units.insert(unit.to_owned());
+                self.monitor_map
+                    .extend(unit.strip_prefix("ceph-mon@").map(str::to_owned));
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+}
+
+struct Cluster {
+    tree: Tree,
+    site: Site,
+    members: Vec<u8>,
+    world: Mutex<World>,
+}
+
+struct Server<'a> {
+    cluster: &'a Cluster,
+    number: u8,
+    name: String,
+    root: Sysroot,
+}
+
+impl Cluster {
+    fn new(size: u8) -> Self {
+        let mut cluster = Self {
+            tree: Tree::from_text("/pve/nodes/\n"),
+            site: cias_site::testing::example_with(
+                "[moosefs]\nenable = false\n[ceph]\nenable = true\n",
+            ),
+            members: Vec::new(),
+            world: Mutex::default(),
+        };
+        symlink("nodes", cluster.tree.path().join("pve/local")).unwrap();
+        (1..=size).for_each(|number| cluster.join(number));
+        cluster
+    }
+
+    fn formed(size: u8) -> Self {
+        let cluster = Self::new(size);
+        cluster.assert_completes();
+        cluster
+    }
+
+    fn world(&self) -> MutexGuard<'_, World> {
+        self.world.lock().unwrap()
+    }
+
+    fn server(&self, number: u8) -> Server<'_> {
+        let name = format!("pve{number}");
+        Server {
+            cluster: self,
+            number,
+            root: Sysroot::new(self.tree.path().join(&name)),
+            name,
+        }
+    }
+
+    fn join(&mut self, number: u8) {
+        self.members.push(number);
+        self.server(number).install();
+    }
+
+    fn remove(&mut self, number: u8) {
+        self.members.retain(|it| *it != number);
+        let server = self.server(number);
+        server.destroy_monitor();
+        fs::remove_dir_all(server.root.path(&pmxcfs::node_dir(&server.name))).unwrap();
+    }
+
+    fn a_monitor(&self) -> u8 {
+        self.world().running("ceph-mon@pve")[0].parse().unwrap()
+    }
+
+    /// Runs all nodes until they are done, or for long enough. Returns what is missing.
+    fn settle(&self) -> String {
+        let mut missing = String::new();
+        for _ in 0..16 {
+            let results = self
+                .members
+                .iter()
+                .map(|it| self.server(*it).pass(usize::MAX));
+            let open = results.filter(|it| !matches!(it, Ok(PassResult::Done)));
+            missing = open
+                .map(|it| format!("{it:?}"))
+                .collect::<Vec<_>>()
+                .join("\n");
+            if missing.is_empty() {
+                break;
+            }
+        }
+        missing
+    }
+
+    fn assert_completes(&self) {
+        assert_eq!(self.settle(), "");
+        let world = self.world();
+        assert_eq!(
+            (world.inits, world.monitor_map.len(), world.pools.len()),
+            (1, 3, 1)
+        );
+        assert_eq!(
+            world.running("ceph-mon@"),
+            Vec::from_iter(&world.monitor_map)
+        );
+        assert_eq!(world.running("ceph-mon@"), world.running("ceph-mgr@"));
+        assert_eq!(world.running_units, world.enabled_units);
+        assert!(world.refuses_insecure_clients);
+        assert_eq!(self.server(1).read(STORAGE_CFG), "rbd: guests\n");
+    }
+
+    fn run_with_cuts(&self, random: &mut fastrand::Rng, passes: usize) {
+        for _ in 0..passes {
+            let server = self.server(*random.choice(&self.members).unwrap());
+            if server.pass(random.usize(..18)).is_err() {
+                server.boot();
+            }
+            assert!(self.world().monitor_map.len() <= 3);
+        }
+    }
+}
+
+impl Server<'_> {
+    fn read(&self, file: &str) -> String {
+        self.root.read_text(file).unwrap_or_default()
+    }
+
+    fn write(&self, file: &str, text: &str) {
+        put(&self.root.path(file), text);
+    }
+
+    fn boot(&self) {
+        let world = &mut *self.cluster.world();
+        world
+            .running_units
+            .retain(|unit| !unit.ends_with(&self.name));
+        let own = world
+            .enabled_units
+            .iter()
+            .filter(|unit| unit.ends_with(&self.name));
+        world.steps_left = usize::MAX;
+        for unit in own.cloned().collect::<Vec<_>>() {
+            world.systemctl("start", &unit).unwrap();
+        }
+    }
+
+    fn lose_daemons(&self) {
+        self.cluster
+            .world()
+            .enabled_units
+            .retain(|unit| !unit.ends_with(&self.name));
+        self.boot();
+        cias_host::files::remove_dir_all(&self.root.path("/var/lib/ceph")).unwrap();
+    }
+
+    fn install(&self) {
+        self.lose_daemons();
+        for file in ["/var/lib/dpkg/status", "/etc/fstab", "/run/cias/osds.lock"] {
+            self.write(file, "");
+        }
+        if !pmxcfs::is_mounted(&self.root) {
+            cias_platform::testing::mark_as_pve9(&self.root);
+            symlink("../../pve", self.root.path("/etc/pve")).unwrap();
+        }
+    }
+
+    fn destroy_monitor(&self) {
+        self.lose_daemons();
+        ceph::remove_monitor(&System::new(self.root.clone(), self), &self.name).unwrap();
+    }
+
+    fn pass(&self, steps: usize) -> Result<PassResult> {
+        self.cluster.world().steps_left = steps;
+        let others = self.cluster.members.iter().filter(|it| **it != self.number);
+        let pass = Pass {
+            system: &System::new(self.root.clone(), self),
+            site: &self.cluster.site,
+            name: self.name.clone(),
+            lan_address: Ipv4Addr::new(10, 254, 1, self.number),
+            others: others.map(|it| (format!("pve{it}"), true)).collect(),
+            announce: &|_| {},
+        };
+        pass.run()
+    }
+
+    fn set_packages(&self, state: &str, major: u32) {
+        let paragraph = |name| {
+            format!(
+                "Package: ceph-{name}\nStatus: install ok {state}\nVersion: {major}.2.3-pve1\n\n"
+            )
+        };
+        self.write(
+            "/var/lib/dpkg/status",
+            &["mon", "mgr", "osd", "volume"].map(paragraph).concat(),
+        );
+    }
+
+    fn make_dir(&self, world: &mut World, kind: &str) -> Result<()> {
+        world.step()?;
+        let directory = format!("/var/lib/ceph/{kind}/ceph-{}", self.name);
+        ensure!(!self.root.exists(&directory), "{directory} already exists");
+        Ok(fs::create_dir_all(self.root.path(&directory))?)
+    }
+
+    fn create_monitor(&self, world: &mut World, address: &str) -> Result<()> {
+        let name = &self.name;
+        let conf = self.read(CEPH_CONF);
+        let is_first = !CephConf::read(&self.root)?.unwrap().has_monitors();
+        if !is_first {
+            world.require_quorum()?;
+        }
+        ensure!(
+            !conf.contains(address) && !world.monitor_map.contains(name),
+            "already in use"
+        );
+        if !self.root.exists(MONITOR_KEYRING) {
+            self.write(MONITOR_KEYRING, "[mon.]\n");
+            world.step()?;
+            self.write(MONITOR_KEYRING, "[mon.]\n[client.admin]\n");
+        }
+        assert!(
+            self.read(MONITOR_KEYRING).contains("admin"),
+            "nobody can log in"
+        );
+
+        self.make_dir(world, "mon")?;
+        world.step()?;
+        let conf = conf.replace("mon_host =", &format!("mon_host = {address}"));
+        self.write(
+            CEPH_CONF,
+            &format!("{conf}[mon.{name}]\npublic_addr = {address}\n"),
+        );
+        world.systemctl("start", &format!("ceph-mon@{name}"))?;
+        world.step()?;
+        world.refuses_insecure_clients |= is_first;
+        world.systemctl("enable", &format!("ceph-mon@{name}"))?;
+        if is_first {
+            self.create_manager(world)?;
+        }
+        Ok(())
+    }
+
+    fn create_manager(&self, world: &mut World) -> Result<()> {
+        world.require_quorum()?;
+        self.make_dir(world, "mgr")?;
+        world.systemctl("enable", &format!("ceph-mgr@{}", self.name))?;
+        world.systemctl("start", &format!("ceph-mgr@{}", self.name))
+    }
+
+    fn ceph(&self, world: &mut World, words: &[&str]) -> serde_json::Value {
+        match words {
+            ["status", ..] => json!({
+                "fsid": "f", "health": {"checks": {}}, "quorum_names": world.running("ceph-mon@"),
+                "monmap": {"epoch": 1, "num_mons": world.monitor_map.len()},
+                "mgrmap": {"available": true, "num_standbys": 0},
+                "osdmap": {"epoch": 1, "num_osds": 0, "num_up_osds": 0},
+                "pgmap": {"pgs_by_state": [], "num_pgs": 0, "bytes_used": 0, "bytes_avail": 0, "bytes_total": 0},
+            }),
+            ["mon", "dump", ..] => {
+                let row = |name| json!({"name": name, "addr": ""});
+                json!({"mons": world.monitor_map.iter().map(row).collect::<Vec<_>>()})
+            }
+            ["osd", "dump", ..] => {
+                let row = |name| json!({"pool_name": name, "size": 3, "min_size": 2});
+                json!({"epoch": 1, "flags": "", "osds": [], "pools": world.pools.iter().map(row).collect::<Vec<_>>()})
+            }
+            ["node", "ls", ..] => {
+                let hosts = self
+                    .cluster
+                    .members
+                    .iter()
+                    .map(|it| (format!("pve{it}"), json!([it])));
+                json!({"mon": {}, "osd": hosts.collect::<serde_json::Map<_, _>>()})
+            }
+            ["mon", "remove", name] => world.monitor_map.remove(*name).into(),
+            ["config", "set", ..] => {
+                world.refuses_insecure_clients = true;
+                json!(null)
+            }
+            _ => panic!("ceph {words:?}"),
+        }
+    }
+}
+
+impl Runner for Server<'_> {
+    fn output(&self, command: &Command) -> Result<Output> {
+        table::check_command(&PVE9_PROGRAMS, command).unwrap();
+        let world = &mut *self.cluster.world();
+        let line = command.line();
+        let mut output = Output::default();
+        match &line.split(' ').collect::<Vec<_>>()[..] {
+            [.., "install", "--version", _, "--repository", _] if world.is_repository_down => {
+                let log = "/var/log/cias/apt.log";
+                self.write(
+                    log,
+                    &(self.read(log) + "W: Failed to fetch InRelease\nE: No package\n"),
+                );
+                output.code = 255;
+            }
+            [.., "install", "--version", release, "--repository", _] => {
+                let major = if *release == "squid" { 19 } else { 20 };
+                self.set_packages("unpacked", major);
+                world.step()?;
+                self.set_packages("installed", major);
+            }
+            ["pveceph", "init", ..] => {
+                world.inits += 1;
+                self.write(CEPH_CONF, "[global]\nfsid = f\nmon_host =\n");
+            }
+            ["pveceph", "mon", "create", "--mon-address", address] => {
+                self.create_monitor(world, address)?;
+            }
+            ["pveceph", "mgr", "create"] => self.create_manager(world)?,
+            ["pveceph", "pool", "create", name, ..] => {
+                world.pools.insert((*name).to_owned());
+                world.step()?;
+                ensure!(
+                    self.read(STORAGE_CFG).is_empty(),
+                    "storage ID already defined"
+                );
+                self.write(STORAGE_CFG, &format!("rbd: {name}\n"));
+            }
+            ["systemctl", "is-active", unit] => {
+                output.code = (!world.running_units.contains(*unit)).into();
+            }
+            ["systemctl", verb, unit] => world.systemctl(verb, unit)?,
+            ["ceph", "--conf", _, words @ ..] => {
+                world.require_quorum()?;
+                output.stdout = self.ceph(world, words).to_string();
+            }
+            ["sync" | "systemd-run", ..] => {}
+            _ => panic!("{line}"),
+        }
+        world.step()?;
+        Ok(output)
+    }
+}
+
+#[test]
+fn ceph_forms_and_keeps_three_monitors_wherever_the_power_fails() {
+    for seed in 0..24 {
+        println!("seed {seed}");
+        let random = &mut fastrand::Rng::with_seed(seed);
+        let mut cluster = Cluster::new(random.u8(3..=4));
+        cluster.run_with_cuts(random, 70);
+        cluster.assert_completes();
+
+        cluster.join(5);
+        cluster.server(cluster.a_monitor()).install();
+        cluster.run_with_cuts(random, 20);
+        cluster.assert_completes();
+
+        cluster.remove(cluster.a_monitor());
+        cluster.run_with_cuts(random, 20);
+        cluster.assert_completes();
+    }
+}
+
+#[test]
+fn each_wait_is_named_and_ends_by_itself() {
+    let mut cluster = Cluster::new(2);
+    assert!(cluster.settle().contains("waits for 3 nodes, and has 2"));
+
+    cluster.world().is_repository_down = true;
+    cluster.join(3);
+    let missing = cluster.settle();
+    for wanted in [
+        "same release on pve3",
+        "no-subscription repository",
+        "Failed to fetch",
+    ] {
+        assert!(missing.contains(wanted), "{missing}");
+    }
+    assert_eq!(cluster.world().inits, 0);
+
+    cluster.world().is_repository_down = false;
+    cluster.assert_completes();
+}
+
+#[test]
+fn an_osd_of_an_earlier_ceph_on_any_node_prevents_a_new_one() {
+    let cluster = Cluster::new(3);
+    for number in 1..=3 {
+        cluster.server(number).set_packages("installed", 19);
+    }
+    cluster.server(2).pass(usize::MAX).unwrap();
+    let server = cluster.server(1);
+    NodeReport::update(&server.root, "pve3", |report| {
+        report.major = Some(19);
+        report.old_osd_disks = vec!["/dev/sdb".into()];
+    })
+    .unwrap();
+    let error = server.pass(usize::MAX).unwrap_err().to_string();
+    assert!(error.contains("/dev/sdb of pve3 has an OSD"), "{error}");
+}
+
+#[test]
+fn what_the_administrator_destroys_is_not_made_again() {
+    let cluster = Cluster::formed(4);
+    let server = cluster.server(cluster.a_monitor());
+    server.destroy_monitor();
+    cluster.world().pools.clear();
+    server.write(STORAGE_CFG, "");
+    assert_eq!(cluster.settle(), "");
+    assert_eq!(cluster.world().monitor_map.len(), 2);
+    assert!(cluster.world().pools.is_empty());
+
+    fs::remove_file(server.root.path(CEPH_CONF)).unwrap();
+    assert!(cluster.settle().contains("never initialises Ceph twice"));
+    assert_eq!(cluster.world().inits, 1);
+}
+
+#[test]
+fn a_monitor_that_the_administrator_has_moved_is_replaced_after_a_removal() {
+    let mut cluster = Cluster::formed(3);
+    cluster.join(4);
+    cluster.assert_completes();
+    cluster.server(1).destroy_monitor();
+    cluster
+        .server(4)
+        .create_monitor(&mut cluster.world(), "10.254.1.4")
+        .unwrap();
+    assert_eq!(cluster.settle(), "");
+    cluster.remove(4);
+    cluster.assert_completes();
+}
+
+#[test]
+fn an_unfinished_upgrade_by_the_administrator_is_left_alone() {
+    let cluster = Cluster::formed(3);
+    cluster.server(1).set_packages("unpacked", 20);
+    assert!(cluster.settle().contains("no longer complete"));
+}
+
+#[test]
+fn a_later_server_follows_the_release_of_the_monitors() {
+    for (major, other) in [(19, 20), (20, 19)] {
+        let mut cluster = Cluster::new(3);
+        for number in 1..=3 {
+            cluster.server(number).set_packages("installed", major);
+        }
+        cluster.assert_completes();
+        cluster.join(4);
+        cluster.assert_completes();
+
+        cluster.server(4).set_packages("installed", other);
+        assert!(
+            cluster
+                .settle()
+                .contains(&format!("found Ceph {other} on this node, wanted {major}"))
+        );
+    }
+}
+
+fn disk_holding(what: &str) -> Disk {
+    let found = match what {
+        "nothing" => None,
+        "ext4" => Some(signature(SignatureKind::Ext4)),
+        "bytes" => Some(signature(SignatureKind::Unknown)),
+        "bare PV" => Some(signature(SignatureKind::LvmPv)),
+        group => Some(member(SignatureKind::LvmPv, group, group)),
+    };
+    Disk {
+        contents: DiskSignatures::Read(Vec::from_iter(found)),
+        ..disk("sdb", 100)
+    }
+}
+
+#[test]
+fn only_what_was_released_or_is_half_made_is_erased() {
+    use DiskTask::{Activate, Create, LeaveAlone, Refuse};
+    use OsdDiskState::{Begun, Found, Released};
+
+    for (state, before, now, osd, wanted) in [
+        (Released, "nothing", "nothing", "", Create),
+        (Released, "ext4", "ext4", "", Create),
+        (Released, "nothing", "ext4", "", LeaveAlone),
+        (Released, "nothing", "bytes", "", LeaveAlone),
+        (Released, "nothing", "ceph-a", "new", LeaveAlone),
+        (Released, "ceph-a", "ceph-a", "unknown", Create),
+        (Released, "ceph-a", "ceph-b", "unknown", LeaveAlone),
+        (Released, "ceph-a", "ceph-a", "used", Activate),
+        (Begun, "ext4", "bytes", "", Create),
+        (Begun, "nothing", "bare PV", "", Create),
+        (Begun, "nothing", "ceph-a", "", Create),
+        (Begun, "nothing", "ceph-a", "new", Create),
+        (Begun, "ceph-a", "ceph-a", "unknown", Create),
+        (Begun, "nothing", "ceph-a", "used", Activate),
+        (Begun, "nothing", "ceph-a", "unknown", LeaveAlone),
+        (Begun, "nothing", "backups", "", LeaveAlone),
+        (Found, "ceph-a", "ceph-a", "used", Activate),
+        (Found, "ceph-a", "ceph-a", "new", LeaveAlone),
+        (Found, "ceph-a", "ceph-a", "unknown", LeaveAlone),
+        (Found, "ceph-a", "nothing", "", LeaveAlone),
+    ] {
+        let entry = OsdDisk::new(&disk_holding(before), state);
+        let mut planned = PlannedDisk {
+            disk: disk_holding(now),
+            verdict: DiskVerdict::Format,
+            name: None,
+            filesystem: DataFilesystem::Ext4,
+        };
+        let mut osds: Vec<Osd> = Vec::new();
+        if matches!(osd, "new" | "used") {
+            let row = json!({"osd": 0, "uuid": "u", "up": 0, "in": 1, "up_from": u8::from(osd == "used"), "state": []});
+            osds.push(serde_json::from_value(row).unwrap());
+        }
+        let task = |planned: &PlannedDisk| decide(&entry, planned, &osds, osd == "unknown");
+        assert_eq!(task(&planned), wanted, "{state:?} {before} {now} {osd}");
+
+        if wanted == Create {
+            planned.refuse("VM 100 names it".into());
+            assert_eq!(task(&planned), Refuse("VM 100 names it".into()));
+        }
+    }
+}

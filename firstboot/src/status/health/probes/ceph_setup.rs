@@ -1,0 +1,28 @@
+//! Says what is missing while CIAS sets Ceph up.
+
+use anyhow::Result;
+use cias_host::system::System;
+use cias_status_page::problem::{CEPH_SETUP_PROBLEM, Problem};
+use cias_status_page::promises::PromiseState;
+
+use super::{Outcome, ProbedNode};
+use crate::ceph::setup::SetupProgress;
+
+pub(super) fn check(system: &System, node: &ProbedNode) -> Result<Outcome> {
+    if !node.site.ceph.enable {
+        return Ok(None);
+    }
+    let Some(progress) = SetupProgress::read(&system.root)? else {
+        return Ok(Some(Vec::new()));
+    };
+    let state = if progress.keeps_failing {
+        PromiseState::Warning
+    } else {
+        PromiseState::Pending
+    };
+    Ok(Some(vec![Problem::new(
+        state,
+        CEPH_SETUP_PROBLEM,
+        progress.message,
+    )]))
+}
