@@ -7,14 +7,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 
 use anyhow::{Context, Result, bail, ensure};
-use cias_host::files;
 use cias_host::system::{Sysroot, System};
+use cias_host::{clock, files};
 use cias_platform::cluster::{durability, liveness};
 use cias_platform::guests::config::{self, GuestConfig};
-use cias_platform::guests::{ha, local};
+use cias_platform::guests::settings::GuestSettings;
+use cias_platform::guests::{ha, local, power_tasks};
 use cias_platform::pmxcfs;
 use nix::fcntl::Flock;
 use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
 
 use super::OPERATION_LOCK_FILE;
 use super::report::OperationReport;
@@ -27,8 +29,19 @@ use crate::state::{journal, pause};
 
 #[derive(Default, Serialize, Deserialize)]
 struct StoppedGuests {
-    /// Each guest's MAC addresses, which tell it from a later guest with its id.
+    /// The [`fingerprints`] of each guest.
     guests: BTreeMap<u32, BTreeSet<String>>,
+    /// The shutdowns that have ended.
+    #[serde(default)]
+    shutdowns: BTreeMap<u32, Shutdown>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Shutdown {
+    /// A Unix time. Any later task is the owner's.
+    ended_at: u64,
+    /// The guest's option at that time.
+    starts_at_boot: bool,
 }
 
 impl StoppedGuests {
@@ -52,6 +65,59 @@ impl StoppedGuests {
         }
         durability::sync_pmxcfs(root)
     }
+
+    fn forget(&mut self, root: &Sysroot, node: &str, id: u32) -> Result<()> {
+        self.guests.remove(&id);
+        self.shutdowns.remove(&id);
+        self.write(root, node)
+    }
+
+    /// Whether a task has stopped, restored or created the guest `id` since its shutdown.
+    fn has_later_stop(&self, root: &Sysroot, id: u32) -> Result<bool> {
+        let Some(shutdown) = self.shutdowns.get(&id) else {
+            return Ok(false);
+        };
+        let last = power_tasks::last_tasks(root)?.remove(&id);
+        Ok(last.is_some_and(|task| !task.is_start && task.started_at > shutdown.ended_at))
+    }
+
+    /// What the owner has done since the shutdown to keep the guest off.
+    fn reason_to_stay_off(
+        &self,
+        root: &Sysroot,
+        guest: &GuestConfig,
+    ) -> Result<Option<&'static str>> {
+        let started_at_boot = self
+            .shutdowns
+            .get(&guest.id)
+            .is_some_and(|it| it.starts_at_boot);
+        Ok(if ha::is_disabled(root, guest.id)? {
+            Some("its HA resource was disabled")
+        } else if started_at_boot && !guest.starts_at_boot {
+            Some("\"Start at boot\" was turned off")
+        } else if self.has_later_stop(root, guest.id)? {
+            Some("it was stopped or replaced")
+        } else {
+            None
+        })
+    }
+}
+
+/// A guest's MAC addresses, SMBIOS values and the checksum of its settings. A later guest with its id
+/// shares none of them, whereas an edit leaves one, unless the guest has only the checksum.
+fn fingerprints(root: &Sysroot, me: &str, guest: &GuestConfig) -> Result<BTreeSet<String>> {
+    let settings = GuestSettings::read(root, guest.kind, &guest.kind.config_file(me, guest.id))?;
+    // A backup locks the guest, and Proxmox VE sorts the lines when it writes them.
+    let mut sorted: BTreeMap<&str, &str> = settings.entries().collect();
+    sorted.remove("lock");
+
+    let mut found = guest.macs.clone();
+    found.extend(settings.get("smbios1").map(str::to_owned));
+    found.insert(format!(
+        "{:x}",
+        Sha256::digest(serde_json::to_vec(&sorted)?)
+    ));
+    Ok(found)
 }
 
 /// The guests that wait for the end of the maintenance of `node`.
@@ -89,7 +155,8 @@ pub(super) fn stop(system: &System, me: &str, ids: &BTreeSet<u32>) -> Result<Ope
                 guest.lock
             );
         }
-        record.guests.insert(id, guest.macs);
+        record.guests.insert(id, fingerprints(root, me, &guest)?);
+        record.shutdowns.remove(&id);
         record.write(root, me)?;
 
         log::info!("guest {id} cannot move, and shuts down");
@@ -98,6 +165,12 @@ pub(super) fn stop(system: &System, me: &str, ids: &BTreeSet<u32>) -> Result<Ope
         } else {
             control::shut_down(system, kind, id)?;
         }
+        let shutdown = Shutdown {
+            ended_at: clock::unix_now(),
+            starts_at_boot: guest.starts_at_boot,
+        };
+        record.shutdowns.insert(id, shutdown);
+        record.write(root, me)?;
         done.steps
             .push(format!("guest {id} is off until the maintenance ends"));
     }
@@ -122,7 +195,7 @@ pub(crate) fn start_overdue(root: &Sysroot) -> Result<()> {
     }
 
     let _lock = lock(root)?;
-    forget_running(root, me)?;
+    forget_settled(root, me)?;
     let ids = overdue(root, me)?;
     if ids.is_empty() {
         return Ok(());
@@ -151,18 +224,18 @@ pub(crate) fn start_overdue(root: &Sysroot) -> Result<()> {
 }
 
 /// A guest that a boot or its owner has started needs nothing more, even if it is stopped later. An
-/// HA resource stays recorded, because its shutdown may still be queued.
-fn forget_running(root: &Sysroot, me: &str) -> Result<()> {
+/// HA resource stays recorded, because its shutdown may still be queued. The owner's stop is recorded
+/// at once, because tasks count only until the next boot.
+fn forget_settled(root: &Sysroot, me: &str) -> Result<()> {
     let mut record = StoppedGuests::read(root, me)?;
     let managed = ha::ha_manager_guests(root)?;
     for local::LocalGuest { id, kind, .. } in local::local_guests(root)? {
-        if record.guests.contains_key(&id)
+        let was_started = record.guests.contains_key(&id)
             && !managed.contains(&id)
             && !has_task(root, &GuestConfig::read(root, &kind.config_file(me, id))?)
-            && local::guests_with_processes(root, kind).contains(&id)
-        {
-            record.guests.remove(&id);
-            record.write(root, me)?;
+            && local::guests_with_processes(root, kind).contains(&id);
+        if was_started || record.has_later_stop(root, id)? {
+            record.forget(root, me, id)?;
         }
     }
     Ok(())
@@ -197,15 +270,19 @@ fn start_each(
     let root = &system.root;
     let mut record = StoppedGuests::read(root, me)?;
     let start_order = local::local_guests(root)?;
-    let mut due: Vec<_> = record.guests.clone().into_iter().collect();
-    due.retain(|(id, _)| ids.contains(id));
-    due.sort_by_key(|(id, _)| start_order.iter().position(|guest| guest.id == *id));
+    let mut due: Vec<_> = record.guests.keys().copied().collect();
+    due.retain(|id| ids.contains(id));
+    due.sort_by_key(|id| start_order.iter().position(|guest| guest.id == *id));
 
     let mut done = OperationReport::default();
-    for (id, macs) in due {
-        match start_one(system, me, id, &macs) {
+    for id in due {
+        match start_one(system, me, id, &record) {
             Ok(StartOutcome::Runs) => done.steps.push(format!("guest {id} runs again")),
             Ok(StartOutcome::Gone) => done.steps.push(format!("guest {id} no longer exists")),
+            Ok(StartOutcome::StaysOff(reason)) => {
+                done.steps
+                    .push(format!("guest {id} stays off: {reason} meanwhile"));
+            }
             Ok(StartOutcome::Busy) => {
                 done.steps.push(format!(
                     "guest {id} starts once its backup or other task has ended"
@@ -220,8 +297,7 @@ fn start_each(
                 }
             }
         }
-        record.guests.remove(&id);
-        record.write(root, me)?;
+        record.forget(root, me, id)?;
     }
     Ok(done)
 }
@@ -229,10 +305,11 @@ fn start_each(
 enum StartOutcome {
     Runs,
     Gone,
+    StaysOff(&'static str),
     Busy,
 }
 
-fn start_one(system: &System, me: &str, id: u32, macs: &BTreeSet<String>) -> Result<StartOutcome> {
+fn start_one(system: &System, me: &str, id: u32, record: &StoppedGuests) -> Result<StartOutcome> {
     let root = &system.root;
     let Some((owner, kind)) = config::find_guest(root, id)? else {
         return Ok(StartOutcome::Gone);
@@ -242,9 +319,12 @@ fn start_one(system: &System, me: &str, id: u32, macs: &BTreeSet<String>) -> Res
         "it has moved to {owner}: start it there if it should run"
     );
     let guest = GuestConfig::read(root, &kind.config_file(me, id))?;
+    if let Some(reason) = record.reason_to_stay_off(root, &guest)? {
+        return Ok(StartOutcome::StaysOff(reason));
+    }
     ensure!(
-        macs.is_empty() || !guest.macs.is_disjoint(macs),
-        "it has other NICs, and may be another guest: start it if it should run"
+        !fingerprints(root, me, &guest)?.is_disjoint(&record.guests[&id]),
+        "its settings have changed, so it may be another guest: start it if it should run"
     );
     if has_task(root, &guest) {
         return Ok(StartOutcome::Busy);
@@ -261,7 +341,6 @@ fn start_one(system: &System, me: &str, id: u32, macs: &BTreeSet<String>) -> Res
 
 #[cfg(test)]
 mod tests {
-    use cias_host::clock;
     use cias_host::testing::Tree;
     use cias_host::testing::cluster::put;
     use cias_platform::pmxcfs::cias::UNFINISHED_UPDATE;

@@ -42,13 +42,13 @@ fn the_end_starts_only_the_same_guests_and_remembers_those_that_do_not_run_yet()
     for (id, config) in [
         (101, format!("net0: virtio={mac}\n")),
         (102, "net0: virtio=BC:24:11:00:00:02\n".to_owned()),
-        (103, "lock: backup\n".to_owned()),
-        (104, "name: broken\n".to_owned()),
+        (103, format!("net0: virtio={mac}\nlock: backup\n")),
+        (104, "smbios1: uuid=4\n".to_owned()),
         (106, "name: stopped-by-its-owner\n".to_owned()),
     ] {
         node.put(&CONFIG.replace("101", &id.to_string()), config);
     }
-    let guests = json!({"101": [mac], "102": [mac], "103": [], "104": [], "105": []});
+    let guests = json!({"101": [mac], "102": [mac], "103": [mac], "104": ["uuid=4"], "105": []});
     node.put(RECORD, json!({ "guests": guests }).to_string());
     let _vzdump = cias_host::files::lock_blocking(&node.put("var/run/vzdump.lock", "")).unwrap();
     node.stub("qm", Some("[ $2 != 104 ]"));
@@ -65,6 +65,50 @@ fn the_end_starts_only_the_same_guests_and_remembers_those_that_do_not_run_yet()
     assert_eq!(calls, ["qm start 101", "qm start 104"]);
     assert_eq!(
         node.read_json(RECORD)["guests"],
-        json!({"102": [mac], "103": [], "104": []})
+        json!({"102": [mac], "103": [mac], "104": ["uuid=4"]})
     );
+}
+
+#[test]
+fn the_end_starts_no_guest_that_was_replaced_or_that_its_owner_wants_off() {
+    let now = cias_host::clock::unix_now();
+    let task = |name: &str, at: u64| {
+        format!("UPID:a:0000004D:00000001:{at:08X}:{name}:101:root@pam: {at:08X} OK\n")
+    };
+    let tasks = "var/log/pve/tasks/index";
+    for (file, text, wanted) in [
+        (tasks, task("qmshutdown", now - 2), "runs again"),
+        (tasks, task("qmstop", now), "stays off"),
+        (tasks, task("qmcreate", now), "stays off"),
+        (CONFIG, "smbios1: uuid=1\n".to_owned(), "stays off"),
+        (CONFIG, "onboot: 1\n".to_owned(), "has not started"),
+        (
+            "etc/pve/ha/resources.cfg",
+            "vm: 101\n\tstate disabled\n".to_owned(),
+            "stays off",
+        ),
+    ] {
+        let node = master(&[Alive], "");
+        node.put(CONFIG, "onboot: 1\nsmbios1: uuid=1\n");
+        let record = json!({
+            "guests": {"101": ["uuid=1"]},
+            "shutdowns": {"101": {"ended_at": now - 1, "starts_at_boot": true}},
+        });
+        node.put(RECORD, record.to_string());
+        node.put("calls", "");
+        node.stub("qm", Some("true"));
+        node.put(file, &text);
+
+        assert_prints(
+            &node,
+            "maintenance off",
+            0,
+            &[&format!("guest 101 {wanted}")],
+        );
+        assert_eq!(
+            node.read("calls").contains("qm start"),
+            wanted == "runs again",
+            "{text}"
+        );
+    }
 }

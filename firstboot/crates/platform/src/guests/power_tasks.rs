@@ -19,7 +19,7 @@ const STOP_TASKS: [&str; 9] = [
 pub struct PowerTask {
     guest: u32,
     pub is_start: bool,
-    started_at: u64,
+    pub started_at: u64,
     /// The process's start in ticks since the boot, which orders the tasks of one second.
     ticks: u64,
     pub ended_at: Option<u64>,
