@@ -34,6 +34,7 @@ fn every_warning_has_an_id_by_which_it_is_accepted_and_no_failure_is() {
         node.assert_exit(0, &["doctor", "--acknowledge", &id]);
     }
     assert_eq!(ids_in("warning"), [""; 0]);
+    node.assert_exit(0, &["doctor", "--acknowledge", "stale@pve-rack-a-0-1"]);
     node.assert_exit(5, &["doctor", "--acknowledge", "recovery@pve-rack-a-0-1"]);
 
     let (report, _) = node.assert_exit(1, &["doctor", "--patient"]);

@@ -183,6 +183,7 @@ fn watch_the_master_die(rack: &Rack, browser: &Browser) -> Result<()> {
     wait_for_text(rack, browser, "#findings li", fate_of_local_guest)?;
     wait_for_text(rack, browser, "#findings li", "104 restart")?;
     wait_for_text(rack, browser, "#promise-writes[data-state=ok]", "ok")?;
+    wait_for_text(rack, browser, "#guest-totals", " unreachable")?;
     for text in ["unknown", "cias remove"] {
         ensure!(
             browser.ensure_shows("#health", text).is_err(),

@@ -60,6 +60,21 @@ pub(crate) fn offset(time_ms: u64, start_ms: u64) -> String {
     format!("+{}.{} s", tenths / 10, tenths % 10)
 }
 
+/// Such as "a, b are unreachable".
+pub fn describe_unreachable(names: &[String]) -> String {
+    const MAX_NAMED_NODES: usize = 5;
+
+    let first_few = names[..names.len().min(MAX_NAMED_NODES)].join(", ");
+    match names.len() {
+        1 => format!("{first_few} is unreachable"),
+        2..=MAX_NAMED_NODES => format!("{first_few} are unreachable"),
+        count => format!(
+            "{first_few} and {} more are unreachable",
+            count - MAX_NAMED_NODES
+        ),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

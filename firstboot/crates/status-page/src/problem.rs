@@ -12,6 +12,10 @@ pub const NO_MASTER_PROBLEM: &str = "no-master";
 pub const NO_QUORUM_PROBLEM: &str = "no-quorum";
 /// A server waits for `cias recover`.
 pub const RECOVERY_PROBLEM: &str = "recovery";
+/// Something is missing of the Ceph that CIAS sets up.
+pub const CEPH_SETUP_PROBLEM: &str = "ceph-setup";
+/// `stale@NODE` is the id of that node's page showing old data.
+pub const STALE_PROBLEM: &str = "stale";
 
 /// Nothing stays pending for longer.
 pub const OVERDUE_AGE: Duration = Duration::from_hours(12);
@@ -112,14 +116,18 @@ impl Problem {
         }
     }
 
-    /// The id without its subject and node.
     pub fn name(&self) -> &str {
-        self.id.split([':', '@']).next().unwrap_or_default()
+        name_in(&self.id)
     }
 
     pub fn is_overdue(&self) -> bool {
         self.age_seconds >= OVERDUE_AGE.as_secs()
     }
+}
+
+/// An id without its subject and node.
+pub fn name_in(id: &str) -> &str {
+    id.split([':', '@']).next().unwrap_or_default()
 }
 
 /// The `kind` in the JSON of the doctor and the page. Findings are sorted by it, causes before their

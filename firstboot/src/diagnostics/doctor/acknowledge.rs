@@ -3,7 +3,10 @@
 use anyhow::Result;
 use cias_host::outcome::ErrorClass;
 use cias_host::system::Sysroot;
+use cias_status_page::problem::{Problem, STALE_PROBLEM};
+use cias_status_page::promises::PromiseState;
 
+use crate::status::health::examination::known_nodes;
 use crate::status::health::{self, acknowledged};
 
 /// `cias doctor --acknowledge`. Returns what was done.
@@ -16,6 +19,13 @@ pub(crate) fn acknowledge(root: &Sysroot, id: &str) -> Result<String> {
         let tracked = health::read_fresh(root).unwrap_or_default();
         problems.extend(tracked.results.into_iter().flat_map(|it| it.problems));
         problems.extend(tracked.view);
+        // Only a node's page knows whether its data are stale.
+        let stale = Problem::new(PromiseState::Warning, STALE_PROBLEM, "");
+        problems.extend(
+            known_nodes(root)?
+                .iter()
+                .map(|node| stale.clone().on(&node.name)),
+        );
         problems.retain(|it| it.state.needs_attention());
 
         let Some(problem) = problems.iter().find(|it| it.id == id) else {

@@ -5,8 +5,8 @@ use std::cmp::Reverse;
 
 use super::promises::SiteResults;
 use super::{Inputs, value_of};
-use crate::format::{count_of, duration};
-use crate::problem::RECOVERY_PROBLEM;
+use crate::format::{count_of, describe_unreachable, duration};
+use crate::problem::{RECOVERY_PROBLEM, STALE_PROBLEM};
 use crate::promises::PromiseState;
 use crate::snapshot::{Finding, Health, Level, Node, NodeState, PromiseStatus, Setup, Sources};
 
@@ -24,9 +24,6 @@ const VOLATILE_KINDS: [&str; 8] = [
     "chunks",
     "metadata-server",
 ];
-
-/// How many unreachable nodes the headline names.
-const MAX_NAMED_NODES: usize = 5;
 
 pub(super) fn list(inputs: &Inputs, nodes: &[Node], results: &SiteResults) -> Vec<Finding> {
     let mut findings = results.findings();
@@ -84,6 +81,13 @@ fn stopped_setup(node: &Node) -> Option<Finding> {
 }
 
 fn stale_data(inputs: &Inputs) -> Option<Finding> {
+    let id = format!("{STALE_PROBLEM}@{}", inputs.own_name);
+    let own_report = inputs.reports.nodes.get(&inputs.own_name);
+    let own_health = value_of(own_report.and_then(|report| report.health.as_ref()));
+    if own_health.is_some_and(|health| health.acknowledged.contains(&id)) {
+        return None;
+    }
+
     let sources = inputs.sources();
     let (freshness, subject) = [
         (sources.election, "its status collector"),
@@ -94,25 +98,13 @@ fn stale_data(inputs: &Inputs) -> Option<Finding> {
 
     let age = duration(freshness.age_seconds);
     Some(Finding {
-        id: None,
+        id: Some(id),
         level: Level::Warning,
-        kind: "stale".to_owned(),
+        kind: STALE_PROBLEM.to_owned(),
         node: inputs.own_name.clone(),
         message: format!("{subject} has not answered for {age}, so some data here are stale"),
         command: Some("cias doctor".to_owned()),
     })
-}
-
-fn describe_unreachable(names: &[&str]) -> String {
-    let first_few = names[..names.len().min(MAX_NAMED_NODES)].join(", ");
-    match names.len() {
-        1 => format!("{first_few} is unreachable"),
-        2..=MAX_NAMED_NODES => format!("{first_few} are unreachable"),
-        count => format!(
-            "{first_few} and {} more are unreachable",
-            count - MAX_NAMED_NODES
-        ),
-    }
 }
 
 pub(super) fn health(
@@ -135,10 +127,10 @@ pub(super) fn health(
         .map(|it| it.name.as_str())
         .chain(results.is_cluster_pending().then_some("cluster"))
         .collect();
-    let unreachable: Vec<&str> = nodes
+    let unreachable: Vec<String> = nodes
         .iter()
         .filter(|node| node.state == NodeState::Unreachable)
-        .map(|node| node.name.as_str())
+        .map(|node| node.name.clone())
         .collect();
 
     let verb = |count| if count == 1 { "needs" } else { "need" };

@@ -197,6 +197,20 @@ fn a_dead_collector_is_one_warning() {
 }
 
 #[test]
+fn stale_data_can_be_acknowledged_but_a_dead_collector_is_never_fine() {
+    for (health_age_ms, level) in [(0, Level::Ok), (300_000, Level::Busy)] {
+        let mut inputs = healthy_cluster(3, 3);
+        inputs.cluster.as_mut().unwrap().at_ms -= 300_000;
+        let own = inputs.reports.nodes.get_mut(&inputs.own_name).unwrap();
+        let health = own.health.as_mut().unwrap();
+        health.at_ms -= health_age_ms;
+        health.value.acknowledged = [format!("stale@{}", inputs.own_name)].into();
+
+        assert_eq!(inputs.into_snapshot(0).health.level, level);
+    }
+}
+
+#[test]
 fn a_stale_source_keeps_its_data_and_is_a_warning() {
     let mut inputs = healthy_cluster(3, 3);
     inputs.cluster.as_mut().unwrap().at_ms -= 300_000;

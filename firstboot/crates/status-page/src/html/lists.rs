@@ -15,12 +15,14 @@ pub(super) struct Totals {
     node_states: Vec<StateCount>,
     guests: usize,
     guest_states: Vec<StateCount>,
+    /// `guest_states`, with the guests of unreachable nodes set apart from the unknown ones.
+    guest_badges: Vec<StateCount>,
     backed_up_guests: usize,
     /// The time of the backup that is the oldest among the guests' newest ones.
     oldest_backup: Option<u64>,
 }
 
-#[derive(Serialize)]
+#[derive(Clone, Serialize)]
 struct StateCount {
     state: &'static str,
     level: Level,
@@ -40,6 +42,7 @@ impl Totals {
             level: state.level(),
             count: guests.iter().filter(|guest| guest.state == state).count(),
         });
+        let guest_badges = guest_badges(snapshot, &guest_states);
         let backups = guests.iter().filter_map(|guest| guest.last_backup);
 
         Self {
@@ -47,10 +50,40 @@ impl Totals {
             node_states: node_states.into(),
             guests: guests.len(),
             guest_states: guest_states.into(),
+            guest_badges,
             backed_up_guests: backups.clone().count(),
             oldest_backup: backups.min(),
         }
     }
+}
+
+fn guest_badges(snapshot: &Snapshot, states: &[StateCount]) -> Vec<StateCount> {
+    let unreachable = unreachable_nodes(snapshot);
+    let is_stranded =
+        |guest: &&Guest| guest.state == GuestState::Unknown && unreachable.contains(&&guest.node);
+    let stranded = StateCount {
+        state: NodeState::Unreachable.as_str(),
+        level: GuestState::Unknown.level(),
+        count: snapshot.guests.iter().filter(is_stranded).count(),
+    };
+
+    let mut badges = states.to_vec();
+    if let Some(unknown) = badges
+        .iter_mut()
+        .find(|it| it.state == GuestState::Unknown.as_str())
+    {
+        unknown.count -= stranded.count;
+    }
+    badges.push(stranded);
+    badges
+}
+
+fn unreachable_nodes(snapshot: &Snapshot) -> Vec<&String> {
+    let lost = snapshot
+        .nodes
+        .iter()
+        .filter(|it| it.state == NodeState::Unreachable);
+    lost.map(|node| &node.name).collect()
 }
 
 /// The part of a list that one page shows.
@@ -150,11 +183,7 @@ struct GuestRow<'a> {
 
 impl<'a> GuestList<'a> {
     pub(super) fn of(snapshot: &'a Snapshot, query: &'a Fields, limit: usize) -> Self {
-        let lost = snapshot
-            .nodes
-            .iter()
-            .filter(|it| it.state == NodeState::Unreachable);
-        let unreachable: Vec<&String> = lost.map(|node| &node.name).collect();
+        let unreachable = unreachable_nodes(snapshot);
         let search = query.get("search").unwrap_or_default().trim();
         let state = query.get("state").unwrap_or_default();
         let node = query.get("node").unwrap_or_default();
