@@ -3,8 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{ErrorKind, Read};
+use std::time::Duration;
 
 use anyhow::Result;
+use cias_host::runner::Command;
 use cias_host::system::{Sysroot, System};
 use cias_host::{files, logging};
 use cias_platform::init;
@@ -21,6 +23,8 @@ const MAIL_LOG: &str = "/var/log/mail.log";
 /// The headers and the first lines of a message fit into this. Other programs' mails may be large.
 const MESSAGE_HEAD_BYTES: u64 = 64 << 10;
 
+const POSTSUPER_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// The names of the messages that wait for `channel`. A message keeps its name while it waits.
 pub(crate) fn waiting_messages(root: &Sysroot, channel: NotifyChannel) -> Result<BTreeSet<String>> {
     Ok(waiting_files(root, channel)?.into_keys().collect())
@@ -33,17 +37,40 @@ pub(crate) fn holds_text(root: &Sysroot, channel: NotifyChannel, text: &str) -> 
     paths.extend(waiting_files(root, channel)?);
 
     for path in paths.values() {
-        let file = match File::open(root.path(path)) {
-            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(true),
-            opened => opened?,
-        };
-        let mut head = Vec::new();
-        file.take(MESSAGE_HEAD_BYTES).read_to_end(&mut head)?;
-        if String::from_utf8_lossy(&head).contains(text) {
+        if read_head(root, path)?.is_none_or(|head| head.contains(text)) {
             return Ok(true);
         }
     }
     Ok(false)
+}
+
+/// Deletes the messages for `channel` that have all `texts` near their beginning.
+pub(crate) fn withdraw(system: &System, channel: NotifyChannel, texts: &[&str]) -> Result<()> {
+    let root = &system.root;
+    for (name, path) in waiting_files(root, channel)? {
+        let head = read_head(root, &path)?.unwrap_or_default();
+        if !texts.iter().all(|text| head.contains(text)) {
+            continue;
+        }
+        if path.starts_with(POSTFIX_SPOOL) {
+            let delete = Command::new("postsuper").args(["-d", &name]);
+            system.runner.run(&delete.timeout(POSTSUPER_TIMEOUT))?;
+        } else {
+            files::remove(&root.path(&path))?;
+        }
+    }
+    Ok(())
+}
+
+/// `None` if the message has just been moved or sent.
+fn read_head(root: &Sysroot, path: &str) -> Result<Option<String>> {
+    let file = match File::open(root.path(path)) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+        opened => opened?,
+    };
+    let mut head = Vec::new();
+    file.take(MESSAGE_HEAD_BYTES).read_to_end(&mut head)?;
+    Ok(Some(String::from_utf8_lossy(&head).into_owned()))
 }
 
 /// The path of each waiting message, by its name.

@@ -2,6 +2,7 @@
 
 use cias_host::text::{line, lines, message, truncate};
 use cias_site::{NodeIdentity, Site};
+use cias_status_page::format::describe_unreachable;
 use serde::{Deserialize, Serialize};
 
 /// What an administrator can do about another site that uses the same VRRP number.
@@ -383,16 +384,11 @@ impl Event {
         }
     }
 
-    /// Begins the subject with the unreachable nodes that have caused the event, if there are any.
+    /// Begins the subject with the unreachable nodes that have caused the event.
     #[must_use]
     pub(crate) fn after_loss_of(self, nodes: &[String]) -> Self {
-        let cause = match nodes {
-            [] => return self,
-            [node] => format!("{node} is unreachable"),
-            [others @ .., last] => format!("{} and {last} are unreachable", others.join(", ")),
-        };
         Self {
-            subject: format!("{cause}: {}", self.subject),
+            subject: format!("{}: {}", describe_unreachable(nodes), self.subject),
             ..self
         }
     }

@@ -2,6 +2,7 @@
 //! be sent is queued, and the agent retries it. Nothing waits for that, and a failure stops
 //! nothing.
 
+pub(crate) mod alerts;
 pub(crate) mod backlog;
 pub mod event;
 pub mod mail;

@@ -347,7 +347,7 @@ impl FailoverManager {
         });
     }
 
-    /// Sends an event about a failover, with the lost nodes in its subject.
+    /// Sends an event about a failover, in one message with the alert about the lost nodes.
     fn notify_of_failover(self: &Arc<Self>, event: Event) {
         let root = &self.node.root;
         let mut lost = Vec::new();
@@ -356,7 +356,18 @@ impl FailoverManager {
             members.retain(|peer| !peer.in_maintenance && !view.is_reachable(&peer.name));
             lost.extend(members.into_iter().map(|peer| peer.name));
         }
-        self.notify(notify::send_event, event.after_loss_of(&lost));
+        if lost.is_empty() {
+            return self.notify(notify::send_event, event);
+        }
+
+        let event = event.after_loss_of(&lost);
+        self.spawn(move |manager| {
+            let was_sent =
+                notify::alerts::send_with_alert(&manager.node.root, &manager.node.site, &event);
+            if !was_sent {
+                manager.notify(notify::send_event, event);
+            }
+        });
     }
 
     /// Runs the metadata server if this node is elected. Otherwise stops it, and follows the

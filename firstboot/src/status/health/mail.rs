@@ -12,10 +12,11 @@ use cias_host::system::{Sysroot, System};
 use cias_site::Site;
 use cias_status_page::promises::{ProbeResult, Problem, PromiseState};
 
+use super::alerts;
 use super::alerts::record::{MailedProblem, MailedProblems, RecordFiles};
-use super::alerts::{self, Alert, Outbox};
 use super::probes::Scope;
 use crate::notify;
+use crate::notify::alerts::{Alert, Outbox};
 
 /// A probe mostly fails because of another fault, which has its own mail.
 const UNKNOWN_DELAY: Duration = Duration::from_mins(5);
@@ -148,6 +149,7 @@ impl HealthMailer {
             message: problem.message,
             command: problem.command,
             node: problem.node,
+            is_copy: false,
         });
         self.unsent
             .insert(problem.id, RecordChange { alert_key, entry });

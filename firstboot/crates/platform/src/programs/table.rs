@@ -338,6 +338,14 @@ pub const NODE_PROGRAMS: &[ProgramSpec] = &[
         source: "postfix's manual since 1.1, inferred",
     },
     ProgramSpec {
+        program: "postsuper",
+        package: "postfix",
+        version: "2.9.6",
+        options: &["-d"],
+        values: &[],
+        source: "postfix's manual since 1.1, inferred",
+    },
+    ProgramSpec {
         program: "poweroff",
         package: "sysvinit",
         version: "2.88",

@@ -1,19 +1,7 @@
-//! Gets the beginning and the end of each problem to the administrator (docs/concepts/health.md).
-//!
-//! The node that has found a problem keeps the alert in its [`outbox`] until the alert has left the
-//! site. It offers the alert to one [`sender`] after the other, first to the Master's. A sender
-//! makes one [`message`] of the alerts that reach it at about the same time.
-//!
-//! Neither side needs `/etc/pve`, the status page or a writable disk.
+//! Carries this node's [alerts](crate::notify::alerts) to the nodes that may send them.
 
-mod message;
-mod outbox;
 pub(super) mod record;
-mod sender;
-#[cfg(test)]
-mod tests;
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::Result;
@@ -21,66 +9,18 @@ use cias_host::system::{Sysroot, System};
 use cias_host::{clock, logging};
 use cias_platform::programs::quiet_runner;
 use cias_site::{Site, installed};
-use cias_status_page::promises::PromiseState;
-use serde::{Deserialize, Serialize};
 
-pub(crate) use self::outbox::Outbox;
-use self::outbox::Sender;
 use crate::cluster::{peers, remote};
 use crate::master::elector::view::ElectorView;
-use crate::notify::event::LocalNode;
+use crate::notify::alerts::{AlertRequest, Deliveries, Outbox, Sender, sender};
 use crate::state::journal;
 use crate::state::role::is_voting;
 
 /// Enough for a sendmail and a webhook that both hang.
 const REQUEST_TIMEOUT: Duration = Duration::from_mins(1);
 
-/// While the relay is down, each sender that was tried keeps a copy of the first alert.
+/// If so many nodes cannot send, the fault is not theirs.
 const MAX_SENDERS: usize = 3;
-
-/// The beginning or the end of a problem. Nodes of different releases exchange this.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Alert {
-    /// Tells this alert from all others, so that it can be offered many times.
-    pub(crate) key: String,
-    pub(crate) origin: LocalNode,
-    pub(crate) problem_id: String,
-    /// `Ok` if the problem has ended.
-    pub(crate) state: PromiseState,
-    pub(crate) message: String,
-    pub(crate) command: Option<String>,
-    /// Where the command is to be run.
-    pub(crate) node: String,
-}
-
-impl Alert {
-    fn is_resolved(&self) -> bool {
-        self.state == PromiseState::Ok
-    }
-}
-
-#[derive(Debug, Default, Serialize, Deserialize)]
-struct AlertRequest {
-    alerts: Vec<Alert>,
-    /// No node can send, so the sender is to queue the alerts behind its stuck messages.
-    is_last_resort: bool,
-}
-
-/// How far a sender has got with an alert.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-enum Delivery {
-    UnderWay,
-    /// A mail server or the webhook has accepted the message.
-    Left,
-    /// The message waits in a queue of the sender.
-    Stuck,
-    /// The sender has no message with the alert.
-    Refused,
-}
-
-/// By the alert's key.
-type Deliveries = BTreeMap<String, Delivery>;
 
 /// Moves the alerts in `outbox` on, and returns the keys of those that have left.
 pub(crate) fn deliver(system: &System, site: &Site, outbox: &mut Outbox) -> Vec<String> {

@@ -8,11 +8,12 @@ use std::time::Duration;
 use anyhow::Result;
 use cias_host::files;
 use cias_host::system::{Sysroot, System};
+use cias_platform::fencing;
 use cias_site::Site;
 use serde::{Deserialize, Serialize};
 
 use super::{Alert, AlertRequest, Deliveries, Delivery, message};
-use crate::notify::{Handover, NotifyChannel, backlog, hand_over, with_timestamp};
+use crate::notify::{Event, Handover, NotifyChannel, backlog, hand_over, with_timestamp};
 use crate::state::runtime::RUN_DIR;
 
 const STATE_FILE: &str = "/run/cias/alerts.json";
@@ -23,6 +24,9 @@ const LOCK_FILE: &str = "/run/cias/alerts.lock";
 const QUIET_TIME: Duration = Duration::from_secs(15);
 const MAX_GATHER_TIME: Duration = Duration::from_secs(40);
 
+/// Where CIAS itself restarts a lost node's guests, the alert waits this long for their event.
+const GUEST_FAILOVER_TIME: Duration = Duration::from_mins(1);
+
 /// A message that has not left after this long is stuck.
 const DELIVERY_TIME: Duration = Duration::from_secs(25);
 
@@ -30,7 +34,7 @@ const DELIVERY_TIME: Duration = Duration::from_secs(25);
 /// would look as if it had left.
 const STUCK_MESSAGE_LIFETIME: Duration = Duration::from_hours(48);
 
-/// A message that every channel has refused is tried again after this long.
+/// A message that every channel has refused, or that was withdrawn, is tried again after this long.
 const REFUSED_MESSAGE_LIFETIME: Duration = Duration::from_hours(1);
 
 #[derive(Default, Serialize, Deserialize)]
@@ -45,46 +49,71 @@ struct SentMessage {
     alert_keys: Vec<String>,
     /// The time as the message's text has it, by which the message is found in the queues.
     timestamp: String,
+    /// For a message of copies: a text that tells it from others of the same second.
+    copy_label: Option<String>,
     sent_at: Duration,
     /// The channels that have not refused the message.
     channels: Vec<NotifyChannel>,
     delivery: Delivery,
 }
 
-pub(super) fn has_unsent_alerts(root: &Sysroot) -> bool {
+pub(crate) fn has_unsent_alerts(root: &Sysroot) -> bool {
     root.read_json::<SenderState>(STATE_FILE)
         .is_some_and(|state| !state.gathered.is_empty())
 }
 
-pub(super) fn handle(
+pub(crate) fn handle(
     system: &System,
     site: &Site,
     request: &AlertRequest,
     now: Duration,
 ) -> Result<Deliveries> {
     let root = &system.root;
+    with_state(root, |state| {
+        state.messages.retain(|message| !message.has_expired(now));
+        for message in &mut state.messages {
+            message.update_delivery(system, site, now);
+        }
+        if state.can_send() || request.is_last_resort {
+            state.gather(&request.alerts, now);
+        }
+        if state.is_message_due(root, now) {
+            state.send_gathered(system, site, None, now);
+        }
+
+        let reply = |alert: &Alert| {
+            let delivery = state.delivery_of(alert).unwrap_or(Delivery::Refused);
+            (alert.key.clone(), delivery)
+        };
+        request.alerts.iter().map(reply).collect()
+    })
+}
+
+/// Sends the event of a `failover` with the gathered alerts, if one of them is about a lost node.
+/// Returns whether it did.
+pub(super) fn send_failover(
+    system: &System,
+    site: &Site,
+    failover: &Event,
+    now: Duration,
+) -> Result<bool> {
+    with_state(&system.root, |state| {
+        let has_cause = state.has_gathered_loss();
+        if has_cause {
+            state.send_gathered(system, site, Some(failover), now);
+        }
+        has_cause
+    })
+}
+
+fn with_state<T>(root: &Sysroot, work: impl FnOnce(&mut SenderState) -> T) -> Result<T> {
     files::create_dir(&root.path(RUN_DIR), 0o755)?;
     let _lock = files::lock_blocking(&root.path(LOCK_FILE))?;
     // A damaged state loses nothing, because the nodes offer their alerts again.
-    let mut state: SenderState = root.read_json(STATE_FILE).unwrap_or_default();
-
-    state.messages.retain(|message| !message.has_expired(now));
-    for message in &mut state.messages {
-        message.update_delivery(system, site, now);
-    }
-    if state.can_send() || request.is_last_resort {
-        state.gather(&request.alerts, now);
-    }
-    if state.is_message_due(now) {
-        state.send_gathered(system, site, now);
-    }
+    let mut state = root.read_json(STATE_FILE).unwrap_or_default();
+    let result = work(&mut state);
     files::write_if_changed(&root.path(STATE_FILE), serde_json::to_vec(&state)?, 0o600)?;
-
-    let reply = |alert: &Alert| {
-        let delivery = state.delivery_of(alert).unwrap_or(Delivery::Refused);
-        (alert.key.clone(), delivery)
-    };
-    Ok(request.alerts.iter().map(reply).collect())
+    Ok(result)
 }
 
 impl SenderState {
@@ -112,25 +141,48 @@ impl SenderState {
         }
     }
 
-    fn is_message_due(&self, now: Duration) -> bool {
-        match (self.gathered.first(), self.gathered.last()) {
-            (Some((first, _)), Some((last, _))) => {
-                now >= *last + QUIET_TIME || now >= *first + MAX_GATHER_TIME
-            }
-            _ => false,
-        }
+    fn has_gathered_loss(&self) -> bool {
+        self.gathered
+            .iter()
+            .any(|(_, alert)| alert.is_cause_of_failover())
     }
 
-    fn send_gathered(&mut self, system: &System, site: &Site, now: Duration) {
-        let alerts = self.gathered.drain(..).map(|(_, alert)| alert).collect();
-        for group in message::group(alerts) {
-            let Some(event) = message::compose(site, &group).map(with_timestamp) else {
+    fn is_message_due(&self, root: &Sysroot, now: Duration) -> bool {
+        let (Some((first, _)), Some((last, _))) = (self.gathered.first(), self.gathered.last())
+        else {
+            return false;
+        };
+        if self.has_gathered_loss() && fencing::of(root).fences_guests() {
+            return now >= *first + GUEST_FAILOVER_TIME;
+        }
+        now >= *last + QUIET_TIME || now >= *first + MAX_GATHER_TIME
+    }
+
+    /// Copies get messages of their own, so that nothing else is withdrawn with them.
+    fn send_gathered(
+        &mut self,
+        system: &System,
+        site: &Site,
+        failover: Option<&Event>,
+        now: Duration,
+    ) {
+        let alerts = self.gathered.drain(..).map(|(_, alert)| alert);
+        let (copies, originals) = alerts.partition(|alert| alert.is_copy);
+        for group in [copies, originals].into_iter().flat_map(message::group) {
+            let Some(mut event) = message::compose(site, &group) else {
                 continue;
             };
+            if let Some(failover) = failover
+                && group.iter().any(Alert::is_cause_of_failover)
+            {
+                event = message::merge(&event, failover);
+            }
+            let event = with_timestamp(event);
             let mut handovers = hand_over(system, site, &event);
             handovers.retain(|_, handover| *handover != Handover::Lost);
 
             let mut message = SentMessage {
+                copy_label: group.last().filter(|it| it.is_copy).map(message::label),
                 alert_keys: group.into_iter().map(|alert| alert.key).collect(),
                 timestamp: event.time,
                 sent_at: now,
@@ -180,6 +232,22 @@ impl SentMessage {
             self.delivery = Delivery::Refused;
         } else if now >= self.sent_at + DELIVERY_TIME {
             self.delivery = Delivery::Stuck;
+            self.withdraw_if_copy(system);
         }
+    }
+
+    /// One queue is enough, or each would deliver the alert when the relay is back.
+    fn withdraw_if_copy(&mut self, system: &System) {
+        let Some(label) = &self.copy_label else {
+            return;
+        };
+        for channel in self.channels.drain(..) {
+            if let Err(error) = backlog::withdraw(system, channel, &[&self.timestamp, label]) {
+                log::debug!("an alert may arrive twice: {error:#}");
+            }
+        }
+        // If the other sender dies, this one must take the alerts again.
+        self.alert_keys.clear();
+        self.delivery = Delivery::Refused;
     }
 }

@@ -6,7 +6,7 @@ use cias_platform::programs::Fake;
 use cias_site::testing::{example_site, example_with};
 
 use super::*;
-use crate::notify::QueueSender;
+use crate::notify::{self, QueueSender};
 
 fn alert(id: &str, state: PromiseState, message: &str) -> Alert {
     Alert {
@@ -20,6 +20,7 @@ fn alert(id: &str, state: PromiseState, message: &str) -> Alert {
         message: message.into(),
         command: Some("dmesg".into()),
         node: "b".into(),
+        is_copy: false,
     }
 }
 
@@ -95,6 +96,16 @@ impl TestCluster {
         left
     }
 
+    /// Lets all nodes that answer send what they have queued, and counts their mails from zero.
+    fn end_outage(&mut self) {
+        for (runner, tree) in self.runners.iter_mut().zip(&self.trees) {
+            if let Some(runner) = runner {
+                *runner = Fake::default();
+                QueueSender::new(1).retry_due(&runner.on(tree.root()), &self.site);
+            }
+        }
+    }
+
     /// How often each node has called sendmail.
     fn mails(&self) -> Vec<usize> {
         let count = |runner: &Option<Fake>| {
@@ -160,10 +171,51 @@ fn a_lone_node_with_a_full_disk_sends_its_alerts_once_it_can() {
 
     let root = cluster.trees[0].root();
     std::fs::remove_file(root.path("/var/lib/cias")).unwrap();
-    let runner = cluster.runners[0].insert(Fake::default());
-    QueueSender::new(1).retry_due(&runner.on(root), &cluster.site);
+    cluster.end_outage();
     assert_eq!(cluster.run(120), 2);
     assert_eq!(cluster.mails(), [2, 0, 0]);
+}
+
+#[test]
+fn after_an_outage_of_the_relay_an_alert_arrives_once_even_if_its_first_sender_has_died() {
+    for (master_dies, mails) in [(false, [1, 0, 0]), (true, [0, 1, 0])] {
+        let mut cluster = TestCluster::new("sss");
+        cluster.raise(1, "disk");
+        assert_eq!(cluster.run(300), 0);
+        if master_dies {
+            cluster.runners[0] = None;
+        }
+        assert_eq!(cluster.run(300), 0);
+
+        cluster.end_outage();
+        assert_eq!(cluster.run(120), 1);
+        assert_eq!(cluster.mails(), mails);
+    }
+}
+
+#[test]
+fn a_failover_shares_the_message_about_its_lost_node_unless_that_has_left() {
+    for (id, seconds, is_shared) in [
+        ("unreachable:c", 5, true),
+        ("unreachable:c", 50, true),
+        ("unreachable:c", 70, false),
+        ("disk", 5, false),
+    ] {
+        let mut cluster = TestCluster::new("wwa");
+        cluster.raise(0, id);
+        let left_before = cluster.run(seconds);
+
+        let system = cluster.runners[0]
+            .as_ref()
+            .unwrap()
+            .on(cluster.trees[0].root());
+        let event = Event::master_moved(&cluster.site, &notify::local_node(&system.root), 2, &[]);
+        let was_sent = sender::send_failover(&system, &cluster.site, &event, cluster.now).unwrap();
+
+        assert_eq!(was_sent, is_shared, "{id} after {seconds} s");
+        assert_eq!(left_before + cluster.run(120), 1);
+        assert_eq!(cluster.mails(), [1, 0, 0]);
+    }
 }
 
 #[test]

@@ -10,7 +10,7 @@ use super::{Alert, AlertRequest, Deliveries, Delivery};
 const RETRY_PAUSE: Duration = Duration::from_mins(1);
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Sender {
+pub(crate) enum Sender {
     ThisNode,
     Peer(String),
 }
@@ -54,12 +54,12 @@ impl Outbox {
         });
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.alerts.is_empty()
     }
 
     /// Offers each alert to the `senders` in turn. Returns the keys of those that have left.
-    pub(super) fn deliver(
+    pub(crate) fn deliver(
         &mut self,
         senders: &[Sender],
         now: Duration,
@@ -114,6 +114,9 @@ impl Outbox {
             return;
         }
 
+        for outgoing in &mut offered {
+            outgoing.alert.is_copy = outgoing.delivery == Delivery::Stuck;
+        }
         let request = AlertRequest {
             alerts: offered.iter().map(|it| it.alert.clone()).collect(),
             is_last_resort,

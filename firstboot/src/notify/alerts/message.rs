@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 
 use cias_site::Site;
-use cias_status_page::problem::UNREACHABLE_PROBLEM;
+use cias_status_page::problem::{UNREACHABLE_PROBLEM, name_in};
 
 use super::Alert;
 use crate::notify::event::{Event, EventKind};
@@ -35,11 +35,7 @@ pub(super) fn compose(site: &Site, group: &[Alert]) -> Option<Event> {
     let mut alerts: Vec<&Alert> = group.iter().collect();
     alerts.retain(|alert| alert.is_resolved() == has_ended);
     alerts.sort_by_key(|alert| {
-        let name = alert
-            .problem_id
-            .split([':', '@'])
-            .next()
-            .unwrap_or_default();
+        let name = name_in(&alert.problem_id);
         (
             name != UNREACHABLE_PROBLEM,
             SYMPTOMS.contains(&name),
@@ -72,12 +68,31 @@ pub(super) fn compose(site: &Site, group: &[Alert]) -> Option<Event> {
     ))
 }
 
-fn headline(alert: &Alert) -> String {
-    let state = if alert.is_resolved() {
+/// Adds the message about some `alerts` to the event of the `failover` that they have caused.
+pub(super) fn merge(alerts: &Event, failover: &Event) -> Event {
+    let details = [&alerts.machine, &failover.machine].map(|it| it.as_deref().unwrap_or_default());
+    Event {
+        subject: format!("failed: {}", failover.subject),
+        machine: Some(details.join("\n\n")),
+        ..failover.clone()
+    }
+}
+
+/// The beginning of the alert's line in a message.
+pub(super) fn label(alert: &Alert) -> String {
+    format!("[{}] {}", alert.problem_id, state_word(alert))
+}
+
+fn state_word(alert: &Alert) -> &'static str {
+    if alert.is_resolved() {
         "resolved"
     } else {
         alert.state.as_str()
-    };
+    }
+}
+
+fn headline(alert: &Alert) -> String {
+    let state = state_word(alert);
     let summary = alert.message.split(": ").next().unwrap_or_default();
     let node = &alert.node;
     if alert.problem_id.ends_with(&format!("@{node}")) {
@@ -93,11 +108,7 @@ fn describe(alert: &Alert) -> Vec<String> {
         return vec![format!("[{id}] {}", headline(alert))];
     }
 
-    let mut lines = vec![format!(
-        "[{id}] {}: {}",
-        alert.state.as_str(),
-        alert.message
-    )];
+    let mut lines = vec![format!("{}: {}", label(alert), alert.message)];
     if let Some(command) = &alert.command {
         let node = &alert.node;
         lines.push(format!("    run on {node}: {command}"));

@@ -1,0 +1,116 @@
+//! Gets the beginning and the end of each problem to the administrator (docs/concepts/health.md).
+//!
+//! The node that has found a problem keeps the alert in its [`outbox`] until the alert has left the
+//! site. It offers the alert to one [`sender`] after the other, first to the Master's. A sender
+//! makes one [`message`] of the alerts that reach it at about the same time.
+//!
+//! Neither side needs `/etc/pve`, the status page or a writable disk.
+
+mod message;
+mod outbox;
+pub(crate) mod sender;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use cias_host::clock;
+use cias_host::system::{Sysroot, System};
+use cias_platform::programs::quiet_runner;
+use cias_site::Site;
+use cias_status_page::problem::{UNREACHABLE_PROBLEM, name_in};
+use cias_status_page::promises::{HealthReading, PromiseState};
+use cias_status_page::readings::Reading;
+use serde::{Deserialize, Serialize};
+
+pub(crate) use self::outbox::{Outbox, Sender};
+use super::event::{Event, LocalNode};
+
+/// So long after the loss of a node, the monitor has published it, and has raised its alert.
+const LOSS_PUBLISHED_AFTER: Duration = Duration::from_secs(15);
+const LOSS_ALERTED_AFTER: Duration = Duration::from_secs(40);
+
+/// The beginning or the end of a problem. Nodes of different releases exchange this.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Alert {
+    /// Tells this alert from all others, so that it can be offered many times.
+    pub(crate) key: String,
+    pub(crate) origin: LocalNode,
+    pub(crate) problem_id: String,
+    /// `Ok` if the problem has ended.
+    pub(crate) state: PromiseState,
+    pub(crate) message: String,
+    pub(crate) command: Option<String>,
+    /// Where the command is to be run.
+    pub(crate) node: String,
+    /// The alert is stuck in the queue of another sender.
+    #[serde(default)]
+    pub(crate) is_copy: bool,
+}
+
+impl Alert {
+    fn is_resolved(&self) -> bool {
+        self.state == PromiseState::Ok
+    }
+
+    /// A copy does not count, because the event of the failover must not be withdrawn with it.
+    fn is_cause_of_failover(&self) -> bool {
+        name_in(&self.problem_id) == UNREACHABLE_PROBLEM && !self.is_resolved() && !self.is_copy
+    }
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct AlertRequest {
+    alerts: Vec<Alert>,
+    /// No node can send, so the sender is to queue the alerts behind its stuck messages.
+    is_last_resort: bool,
+}
+
+/// How far a sender has got with an alert.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Delivery {
+    UnderWay,
+    /// A mail server or the webhook has accepted the message.
+    Left,
+    /// The message waits in a queue of the sender.
+    Stuck,
+    /// The sender has no message with the alert.
+    Refused,
+}
+
+/// By the alert's key.
+pub(crate) type Deliveries = BTreeMap<String, Delivery>;
+
+/// Sends the event of a `failover` in one message with the alert about the lost node, and waits for
+/// that alert while it is about to come. Returns false if the caller must send the event alone.
+pub(crate) fn send_with_alert(root: &Sysroot, site: &Site, failover: &Event) -> bool {
+    let runner = quiet_runner();
+    let system = System::new(root.clone(), &runner);
+    let began = clock::monotonic();
+    loop {
+        match sender::send_failover(&system, site, failover, clock::monotonic()) {
+            Ok(true) => return true,
+            Ok(false) if is_alert_coming(root, clock::since(began)) => {
+                std::thread::sleep(Duration::from_secs(1));
+            }
+            _ => return false,
+        }
+    }
+}
+
+fn is_alert_coming(root: &Sysroot, waited: Duration) -> bool {
+    let Some(health) = Reading::<HealthReading>::read_last(root).filter(Reading::is_fresh) else {
+        return false;
+    };
+    let losses = health
+        .value
+        .view
+        .iter()
+        .filter(|it| it.name() == UNREACHABLE_PROBLEM);
+    match losses.map(|it| Duration::from_secs(it.age_seconds)).min() {
+        Some(age) => age.max(waited) < LOSS_ALERTED_AFTER,
+        None => waited < LOSS_PUBLISHED_AFTER,
+    }
+}
