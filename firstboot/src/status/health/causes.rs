@@ -19,6 +19,8 @@ const EFFECTS: &[(&str, &[&str])] = &[
     (NO_MASTER_PROBLEM, &[WRITE_PROBE, "waits", "frozen", NO_QUORUM_PROBLEM]),
     (RECOVERY_PROBLEM, &[WRITE_PROBE, COPIES_PROBLEM, "moosefs", "metalogger", "bundle"]),
     ("chunks", &[COPIES_PROBLEM]),
+    (UNREACHABLE_PROBLEM, &["ceph-copies", "ceph-monitors", "ceph-reserve", "ceph-slow"]),
+    ("ceph-osd", &["ceph-copies", "ceph-slow"]),
     ("witness", &["votes"]),
 ];
 

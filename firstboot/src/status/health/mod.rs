@@ -5,6 +5,7 @@
 //! [`examination`] has all nodes run their quick probes again, and compares the nodes.
 
 pub(crate) mod acknowledged;
+mod ages;
 pub(crate) mod alerts;
 mod causes;
 pub(crate) mod examination;

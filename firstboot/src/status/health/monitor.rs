@@ -18,11 +18,11 @@ use cias_status_page::problem::NO_QUORUM_PROBLEM;
 use cias_status_page::promises::{HealthReading, ProbeResult, Problem, Promise, PromiseState};
 use cias_status_page::readings::Reading;
 
-use super::acknowledged;
 use super::causes::{self, Causes};
 use super::mail::HealthMailer;
 use super::probes::{PROBES, Probe, ProbedNode, Schedule, Scope};
 use super::tracker::ProbeTracker;
+use super::{acknowledged, ages};
 use crate::cluster::{last_cluster, peers};
 use crate::master::guests::site_maintenance;
 use crate::state::pause;
@@ -32,6 +32,8 @@ const PUBLISH_INTERVAL: Duration = Duration::from_secs(3);
 
 /// How often the mails and the acknowledged warnings are brought up to date.
 const MAIL_INTERVAL: Duration = Duration::from_secs(5);
+
+const AGES_INTERVAL: Duration = Duration::from_secs(15);
 
 struct MonitorState {
     /// `None` while this server is in no cluster, or is being rebuilt.
@@ -77,6 +79,9 @@ impl HealthMonitor {
             let mut mailer = HealthMailer::new(scope);
             monitor.spawn_periodic(MAIL_INTERVAL, move |monitor, node| {
                 monitor.mail(node, &mut mailer)
+            });
+            monitor.spawn_periodic(AGES_INTERVAL, move |monitor, node| {
+                monitor.record_ages(node, scope)
             });
         }
         monitor
@@ -198,6 +203,20 @@ impl HealthMonitor {
             acknowledged,
         })
         .publish(&self.root)
+    }
+
+    fn record_ages(&self, node: &ProbedNode, scope: Scope) -> Result<()> {
+        if !node.probes(scope) {
+            return Ok(());
+        }
+        ages::update(&self.root, scope, |record| {
+            for (probe, tracker) in PROBES.iter().zip(&mut self.lock().trackers) {
+                if probe.scope == scope {
+                    let ages = record.entry(probe.name.to_owned()).or_default();
+                    tracker.merge_ages(ages, clock::monotonic());
+                }
+            }
+        })
     }
 
     fn mail(&self, node: &ProbedNode, mailer: &mut HealthMailer) -> Result<()> {

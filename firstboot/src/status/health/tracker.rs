@@ -23,12 +23,26 @@ const STARTUP_TIME: Duration = Duration::from_mins(2);
 const PAUSE_WHILE_PENDING: Duration = Duration::from_secs(10);
 const PAUSE_WHILE_WRONG: Duration = Duration::from_secs(20);
 
+/// Recorded ages grow in steps of so many seconds, which keeps the writes rare.
+const AGE_STEP_SECONDS: u64 = 600;
+
+/// In seconds, by the problem's id.
+pub(super) type ProblemAges = BTreeMap<String, u64>;
+
 /// Since when a problem is seen.
 #[derive(Clone, Copy)]
 struct Sighting {
     first: Duration,
+    /// How long an earlier process or Master had seen the problem by then.
+    inherited_seconds: u64,
     /// `None` while the probe itself calls the problem pending.
     as_fault: Option<Duration>,
+}
+
+impl Sighting {
+    fn age_seconds(self, now: Duration) -> u64 {
+        self.inherited_seconds + now.saturating_sub(self.first).as_secs()
+    }
 }
 
 pub(super) struct ProbeTracker {
@@ -82,12 +96,15 @@ impl ProbeTracker {
         let seen_before = std::mem::take(&mut self.first_seen);
         for problem in self.outcome.iter_mut().flatten() {
             let before = seen_before.get(&problem.id);
-            let first = before.map_or(started_at, |it| it.first);
             let as_fault = (problem.state != PromiseState::Pending)
                 .then(|| before.and_then(|it| it.as_fault).unwrap_or(started_at));
-            self.first_seen
-                .insert(problem.id.clone(), Sighting { first, as_fault });
-            problem.age_seconds = now.saturating_sub(first).as_secs();
+            let sighting = Sighting {
+                first: before.map_or(started_at, |it| it.first),
+                inherited_seconds: before.map_or(0, |it| it.inherited_seconds),
+                as_fault,
+            };
+            self.first_seen.insert(problem.id.clone(), sighting);
+            problem.age_seconds = sighting.age_seconds(now);
 
             let is_confirmed = self.starting_until.is_none()
                 && as_fault.is_some_and(|since| now >= since + confirmation_time);
@@ -104,6 +121,29 @@ impl ProbeTracker {
                     "{}; this has been so for over {hours} hours",
                     problem.message
                 );
+            }
+        }
+    }
+
+    /// Takes over the `recorded` ages that are higher than its own, and brings the others up to date.
+    pub(super) fn merge_ages(&mut self, recorded: &mut ProblemAges, now: Duration) {
+        // A probe that has not run yet, or cannot tell, has a problem with its own name.
+        let is_conclusive = self
+            .outcome
+            .iter()
+            .flatten()
+            .all(|it| it.id != self.probe.name);
+        if is_conclusive {
+            recorded.retain(|id, _| self.first_seen.contains_key(id));
+        }
+
+        for (id, sighting) in &mut self.first_seen {
+            let known = recorded.get(id).copied().unwrap_or(0);
+            let own = sighting.age_seconds(now).min(OVERDUE_AGE.as_secs());
+            if known > own {
+                sighting.inherited_seconds += known.min(OVERDUE_AGE.as_secs()) - own;
+            } else if own >= known + AGE_STEP_SECONDS {
+                recorded.insert(id.clone(), own - own % AGE_STEP_SECONDS);
             }
         }
     }
@@ -204,6 +244,27 @@ mod tests {
         for (hours, wanted) in [(1, "pp"), (12, "pp"), (13, "wp"), (14, ""), (15, "pp")] {
             assert_eq!(states_at(hours, wanted.len()), wanted, "{hours}");
         }
+    }
+
+    #[test]
+    fn the_twelve_hours_go_on_in_the_next_process_until_the_problem_ends() {
+        let mut recorded = ProblemAges::new();
+        let mut state_after = |hours, id| {
+            let mut tracker = ProbeTracker::new(&PROBES[0], Duration::ZERO);
+            tracker.merge_ages(&mut recorded, Duration::ZERO);
+            let end = Duration::from_hours(hours);
+            for now in [Duration::ZERO, end] {
+                let problem = Problem::new(PromiseState::Pending, id, "");
+                tracker.end_run(Ok(Some(vec![problem])), now);
+                tracker.merge_ages(&mut recorded, now);
+            }
+            tracker.outcome_at(end).unwrap()[0].state
+        };
+
+        assert_eq!(state_after(7, "maintenance:b"), PromiseState::Pending);
+        assert_eq!(state_after(5, "maintenance:b"), PromiseState::Warning);
+        assert_eq!(state_after(1, "maintenance:c"), PromiseState::Pending);
+        assert_eq!(state_after(1, "maintenance:b"), PromiseState::Pending);
     }
 
     #[test]

@@ -18,10 +18,11 @@ pub(crate) use self::frozen::{
 pub(crate) use self::outdated_conf::{needs_corosync_restart, source_of_newer_conf};
 pub(crate) use self::split_rings::is_split_off;
 use super::guests::RunningGuests;
-use super::node_report::{NodeReport, PmxcfsState};
+use super::node_report::NodeReport;
 use super::site_file;
 use crate::cluster::peers::ClusterPeer;
 use crate::status::health::probes::members;
+use crate::status::health::probes::quorum::PmxcfsState;
 
 pub(crate) const PVE_VERSIONS_PROBLEM: &str = "pve-versions";
 
@@ -332,13 +333,14 @@ fn missing_quorum_findings(
     findings
 }
 
+/// The remedy for the nodes that have reported hearing no Master.
 fn master_findings(
     root: &Sysroot,
     me: &str,
     answered: &[ReportingNode],
     is_majority_lost: bool,
 ) -> Vec<Problem> {
-    let effect = members::effect_of_no_master(root);
+    let symptom = members::describe_no_master(root);
     let without_master: Vec<&str> = answered
         .iter()
         .filter(|(_, report)| report.hears_master == Some(false))
@@ -348,18 +350,14 @@ fn master_findings(
         .iter()
         .any(|(_, report)| report.hears_master == Some(true));
     if is_majority_lost && !without_master.is_empty() && !is_master_heard {
-        let message = format!(
-            "there is no Master, so that {effect}: power more nodes on, or go on without them"
-        );
+        let message = format!("{symptom}; power more nodes on, or go on without them");
         return vec![
             Problem::of_node(FindingKind::NoMaster, me, message)
                 .with_command("cias promote --alone"),
         ];
     }
 
-    let message = format!(
-        "its election daemon hears no Master, so that {effect}: `cias status` there shows why"
-    );
+    let message = format!("{symptom}; `cias status` there shows why");
     without_master
         .into_iter()
         .map(|name| Problem::of_node(FindingKind::NoMaster, name, &message))

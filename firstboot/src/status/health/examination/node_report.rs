@@ -13,7 +13,6 @@ use cias_platform::cluster::liveness::NotLive;
 use cias_platform::cluster::members::Members;
 use cias_platform::cluster::{self, daemon, liveness};
 use cias_platform::pmxcfs;
-use cias_platform::pmxcfs::cias::LEDGER_DIR;
 use cias_platform::programs::quiet_runner;
 use cias_site::Site;
 use cias_status_page::problem::{FindingKind, Problem};
@@ -24,31 +23,12 @@ use sha2::{Digest, Sha256};
 use super::guests::RunningGuests;
 use super::site_file::SiteChecksums;
 use super::wire::{self, WireProblem};
-use crate::master::elector::view::ElectorView;
 use crate::state::pause::REBUILDING_MARKER;
-use crate::state::role::is_voting;
+use crate::status::health::probes::quorum::PmxcfsState;
 use crate::status::health::probes::{
-    InReport, MULTICAST_PROBE, Outcome, PROBES, Pace, Probe, ProbedNode,
+    InReport, MULTICAST_PROBE, Outcome, PROBES, Pace, Probe, ProbedNode, members,
 };
 use crate::status::health::{self, acknowledged};
-
-/// The state of a node's `/etc/pve`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub(crate) enum PmxcfsState {
-    /// pmxcfs does not run, or hangs.
-    Down,
-    /// The database lacks the cluster's files.
-    Empty,
-    /// pmxcfs has the cluster's files, and accepts writes outside of any cluster.
-    Alone,
-    /// pmxcfs accepts no writes, because it does not reach corosync or the other nodes' pmxcfs.
-    Unconnected,
-    /// pmxcfs is read-only for lack of votes.
-    Outvoted,
-    /// All is well.
-    Quorate,
-}
 
 /// What a node has found out about itself.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -218,7 +198,9 @@ impl NodeReport {
         };
         let has_corosync_ended = members.is_some() && daemon::has_exited(root);
         let (pmxcfs, false_quorum) = match &members {
-            Some(members) => pmxcfs_state(system, members, has_corosync_ended, pace),
+            Some(members) => PmxcfsState::of(root, members, || {
+                liveness::prove_without_hanging(system, pace.response_timeout())
+            }),
             // Not `Down`, whose fix replaces the database.
             None if members_error.is_some() => (PmxcfsState::Unconnected, Some(NotLive::Hangs)),
             None => (PmxcfsState::Down, None),
@@ -241,11 +223,6 @@ impl NodeReport {
 
         let corosync_key =
             std::fs::read(root.path(cluster::of(root).key_file())).unwrap_or_default();
-        let hears_master = if is_voting(root) {
-            Some(ElectorView::read_fresh(root).is_some_and(|view| view.leader().is_some()))
-        } else {
-            None
-        };
         Ok(Self {
             revision: super::PROTOCOL_REVISION,
             findings,
@@ -255,7 +232,7 @@ impl NodeReport {
             online: members.unwrap_or_default().online_nodes(),
             corosync_key_checksum: format!("{:x}", Sha256::digest(corosync_key)),
             conf_version: cluster::conf::read_local(root).version,
-            hears_master,
+            hears_master: members::hears_master(root),
             rebuilder: root.read_trimmed(REBUILDING_MARKER),
             time: read_clock(system)?,
             guests: Some(guests),
@@ -280,30 +257,4 @@ fn read_members(system: &System, pace: Pace) -> Result<Option<Members>> {
         Members::read_unless_down(&root, timeout / 2)
     })
     .with_context(|| format!("reading {} hangs: restart pmxcfs", pmxcfs::MEMBERS_FILE))?
-}
-
-/// The state of a pmxcfs that answers, and what speaks against the quorum that it claims.
-fn pmxcfs_state(
-    system: &System,
-    members: &Members,
-    has_corosync_ended: bool,
-    pace: Pace,
-) -> (PmxcfsState, Option<NotLive>) {
-    if !system.root.exists(LEDGER_DIR) {
-        return (PmxcfsState::Empty, None);
-    }
-
-    if members.cluster.is_none() {
-        if pmxcfs::claims_writable(&system.root) {
-            return (PmxcfsState::Alone, None);
-        }
-        return (PmxcfsState::Unconnected, None);
-    }
-
-    match liveness::prove_without_hanging(system, pace.response_timeout()) {
-        Ok(()) => (PmxcfsState::Quorate, None),
-        Err(NotLive::ReadOnly) if has_corosync_ended => (PmxcfsState::Unconnected, None),
-        Err(NotLive::ReadOnly) => (PmxcfsState::Outvoted, None),
-        Err(reason) => (PmxcfsState::Unconnected, Some(reason)),
-    }
 }

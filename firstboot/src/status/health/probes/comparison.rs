@@ -13,14 +13,16 @@ use cias_status_page::problem::{
 use cias_status_page::promises::PromiseState;
 use cias_status_page::readings::{DoctorReading, Reading};
 
+use super::quorum::PmxcfsState;
 use super::{Check, Outcome, ProbedNode, members, pending};
 use crate::master::elector::view::ElectorView;
 use crate::state::update::UpdateRecord;
 use crate::status::health::examination::compare::{ExaminedNode, PVE_VERSIONS_PROBLEM};
-use crate::status::health::examination::node_report::{Extent, PmxcfsState};
+use crate::status::health::examination::node_report::Extent;
 use crate::status::health::examination::{self, Examination};
 
 pub(super) const COMPARISON_PROBE: &str = "comparison";
+pub(super) const OWN_COMPARISON_PROBE: &str = "own-comparison";
 
 /// The comparison stays out of a failover: no node may have come or gone for so long.
 const CALM_PERIOD: Duration = Duration::from_secs(20);
@@ -80,12 +82,16 @@ pub(super) struct WithoutMaster(Comparison);
 
 impl Check for WithoutMaster {
     fn run(&mut self, system: &System, node: &ProbedNode) -> Result<Outcome> {
-        if node.is_master || members::hears_master(&system.root) {
+        if node.is_master || members::hears_master(&system.root) != Some(false) {
             *self = Self::default();
             return Ok(Some(Vec::new()));
         }
         let mut problems = self.0.run(system, node)?.unwrap_or_default();
         problems.retain(|it| it.node.is_empty() || it.node == node.identity.name);
+        // Only a problem with this probe's name keeps its others from being called resolved.
+        for problem in problems.iter_mut().filter(|it| it.id == COMPARISON_PROBE) {
+            OWN_COMPARISON_PROBE.clone_into(&mut problem.id);
+        }
         Ok(Some(problems))
     }
 }
@@ -130,10 +136,7 @@ fn explains_reported_lack_of_quorum(problem: &Problem, nodes: &[ExaminedNode]) -
     let own = nodes.iter().find(|it| it.peer.name == problem.node);
     let is_reported = own
         .and_then(|it| it.report.as_ref().ok())
-        .is_some_and(|report| {
-            report.revision >= 3
-                && matches!(report.pmxcfs, PmxcfsState::Down | PmxcfsState::Outvoted)
-        });
+        .is_some_and(|report| report.revision >= 3 && report.pmxcfs != PmxcfsState::Quorate);
     is_reported && (FindingKind::PmxcfsDown..=FindingKind::NoQuorum).contains(&problem.kind)
 }
 

@@ -1,17 +1,17 @@
-//! Whether this node hears the other nodes, a Master and the witness, and has quorum.
+//! Whether this node hears the other nodes, a Master and the witness.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::Result;
+use cias_election::master::state::ElectorPhase;
 use cias_host::clock;
 use cias_host::system::{Sysroot, System};
 use cias_host::wait::within;
 use cias_platform::cluster::members::Members;
 use cias_platform::fencing;
-use cias_status_page::problem::{
-    FindingKind, NO_MASTER_PROBLEM, NO_QUORUM_PROBLEM, Problem, UNREACHABLE_PROBLEM,
-};
+use cias_status_page::format::describe_unreachable;
+use cias_status_page::problem::{FindingKind, NO_MASTER_PROBLEM, Problem, UNREACHABLE_PROBLEM};
 use cias_status_page::promises::PromiseState;
 
 use super::{Check, Outcome, ProbedNode, warning};
@@ -138,21 +138,6 @@ fn describe_guests(root: &Sysroot, node: &ProbedNode, lost: &str) -> Vec<String>
     sentences.flatten().unwrap_or_else(unknown)
 }
 
-pub(super) fn check_quorum(root: &Sysroot, node: &ProbedNode, _: &Unheard) -> Result<Vec<Problem>> {
-    let message = match Members::read(root)? {
-        Some(members) if members.is_quorate_in(&node.site.site.cluster_name) => {
-            return Ok(Vec::new());
-        }
-        Some(_) => "Proxmox VE has no quorum: no guest can be started or changed there",
-        None => "pmxcfs does not run: no guest can be started or changed there",
-    };
-    Ok(vec![no_quorum(message)])
-}
-
-pub(super) fn no_quorum(message: &str) -> Problem {
-    Problem::of_kind(FindingKind::NoQuorum, NO_QUORUM_PROBLEM, message).with_command("cias doctor")
-}
-
 /// Names the lost nodes, because without a Master no other alert does.
 #[expect(clippy::unnecessary_wraps, reason = "the signature of its neighbours")]
 pub(super) fn check_master(
@@ -160,22 +145,15 @@ pub(super) fn check_master(
     _: &ProbedNode,
     unheard: &Unheard,
 ) -> Result<Vec<Problem>> {
-    if ElectionStatus::read(root).is_none_or(|it| !it.active || it.master.is_some()) {
-        return Ok(Vec::new());
-    }
-
-    let cause = match unheard.lost.as_slice() {
-        [] => String::new(),
-        [only] => format!("{only} is unreachable, and "),
-        several => format!("{} are unreachable, and ", several.join(", ")),
+    let message = match HeardMaster::read(root) {
+        HeardMaster::Founder | HeardMaster::Elected => return Ok(Vec::new()),
+        HeardMaster::TakingOver(name) => format!("there is no Master yet: {name} is taking over"),
+        HeardMaster::Missing => describe_no_master(root),
     };
-    let view = ElectorView::read_fresh(root);
-    let message = match view.as_ref().and_then(ElectorView::leader) {
-        Some((_, successor)) => format!(
-            "{cause}there is no Master yet: {} is taking over",
-            successor.name
-        ),
-        None => format!("{cause}there is no Master: {}", effect_of_no_master(root)),
+    let message = if unheard.lost.is_empty() {
+        message
+    } else {
+        format!("{}, and {message}", describe_unreachable(&unheard.lost))
     };
     Ok(vec![
         Problem::of_kind(FindingKind::NoMaster, NO_MASTER_PROBLEM, message)
@@ -183,17 +161,45 @@ pub(super) fn check_master(
     ])
 }
 
-/// Until the nodes vote, the founder is the Master.
-pub(super) fn hears_master(root: &Sysroot) -> bool {
-    !is_voting(root) || ElectorView::read_fresh(root).is_some_and(|view| view.leader().is_some())
+/// The Master as this node hears it. The monitor and the node's report to the doctor both go by this.
+enum HeardMaster {
+    /// The nodes do not vote yet.
+    Founder,
+    Elected,
+    TakingOver(String),
+    Missing,
 }
 
-pub(crate) fn effect_of_no_master(root: &Sysroot) -> &'static str {
-    if fencing::of(root).fences_guests() {
+impl HeardMaster {
+    fn read(root: &Sysroot) -> Self {
+        if !is_voting(root) {
+            return Self::Founder;
+        }
+        let view = ElectorView::read_fresh(root);
+        match view.as_ref().and_then(ElectorView::leader) {
+            Some((_, leader)) if leader.phase == ElectorPhase::Master => Self::Elected,
+            Some((_, leader)) => Self::TakingOver(leader.name.clone()),
+            None => Self::Missing,
+        }
+    }
+}
+
+/// Whether a node has the role, or is taking it. `None` while the nodes do not vote.
+pub(crate) fn hears_master(root: &Sysroot) -> Option<bool> {
+    match HeardMaster::read(root) {
+        HeardMaster::Founder => None,
+        HeardMaster::Elected | HeardMaster::TakingOver(_) => Some(true),
+        HeardMaster::Missing => Some(false),
+    }
+}
+
+pub(crate) fn describe_no_master(root: &Sysroot) -> String {
+    let effect = if fencing::of(root).fences_guests() {
         "MooseFS waits and guests may be frozen"
     } else {
         "guests with a disk on MooseFS may wait"
-    }
+    };
+    format!("no Master is heard: {effect}")
 }
 
 #[expect(clippy::unnecessary_wraps, reason = "the signature of every probe")]

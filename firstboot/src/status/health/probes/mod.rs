@@ -5,6 +5,8 @@ mod backup_storages;
 mod backups;
 mod bonds;
 mod calendar;
+mod ceph;
+mod ceph_setup;
 mod certificates;
 pub(crate) mod comparison;
 pub(crate) mod configuration;
@@ -24,6 +26,7 @@ mod moosefs_version;
 mod networks;
 mod platform;
 mod qdevice;
+pub(crate) mod quorum;
 mod recovery;
 mod redundancy;
 mod services;
@@ -43,7 +46,7 @@ use anyhow::Result;
 use cias_host::system::{Sysroot, System};
 use cias_site::{NodeIdentity, Site};
 use cias_status_page::problem::{
-    FindingKind, NO_MASTER_PROBLEM, NO_QUORUM_PROBLEM, RECOVERY_PROBLEM,
+    CEPH_SETUP_PROBLEM, FindingKind, NO_MASTER_PROBLEM, NO_QUORUM_PROBLEM, RECOVERY_PROBLEM,
 };
 use cias_status_page::promises::Promise::{
     self, Alarms, Backups, Certificates, Cluster, Disks, Gateway, Redundancy, Space, Writes,
@@ -76,6 +79,12 @@ pub(crate) static PROBES: &[Probe] = &[
     Probe::new(Space, "space", 15, || Box::new(space::check_file_systems)).instant(),
     Probe::new(Space, "thin-pools", 30, || Box::new(space::check_thin_pools)).certain(),
     Probe::new(Space, "moosefs", 10, stateful::<space::MooseFsSpace>).of_site(),
+    Probe::new(Cluster, ceph::CEPH_PROBE, 15, stateful::<ceph::CephHealth>).of_site().confirmed_after(45),
+    Probe::new(Writes, "ceph-writes", 5, || Box::new(ceph::CephShare(Writes))).of_site().confirmed_after(45),
+    Probe::new(Disks, "ceph-disks", 5, || Box::new(ceph::CephShare(Disks))).of_site().confirmed_after(45),
+    Probe::new(Space, "ceph-space", 5, || Box::new(ceph::CephShare(Space))).of_site(),
+    Probe::new(Redundancy, "ceph-redundancy", 5, || Box::new(ceph::CephShare(Redundancy))).of_site().confirmed_after(45),
+    Probe::new(Redundancy, CEPH_SETUP_PROBLEM, 3, || Box::new(ceph_setup::check)).instant().with_quorum(),
     Probe::new(Redundancy, "votes", 10, stateful::<redundancy::Votes>).of_site(),
     Probe::new(Redundancy, qdevice::QDEVICE_PROBE, 10, || Box::new(qdevice::check)).of_site(),
     Probe::new(Redundancy, COPIES_PROBLEM, 10, stateful::<redundancy::Copies>).of_site(),
@@ -93,7 +102,7 @@ pub(crate) static PROBES: &[Probe] = &[
     Probe::new(Alarms, "alarms", 10, stateful::<alarms::Queues>),
 
     Probe::new(Cluster, "members", 4, || members::with_grace(members::check_reachable)).of_view().certain(),
-    Probe::new(Cluster, NO_QUORUM_PROBLEM, 5, || members::with_grace(members::check_quorum)).compared().certain(),
+    Probe::new(Cluster, NO_QUORUM_PROBLEM, 5, || members::with_grace(quorum::check)).compared().certain(),
     Probe::new(Cluster, NO_MASTER_PROBLEM, 5, || members::with_grace(members::check_master)).compared().certain(),
     Probe::new(Cluster, "witness", 10, || Box::new(members::check_witness)).of_site(),
     Probe::new(Cluster, "frozen", 5, || Box::new(frozen::check_frozen_guests)).instant(),
@@ -102,7 +111,7 @@ pub(crate) static PROBES: &[Probe] = &[
     Probe::new(Cluster, unfinished::SITE_MAINTENANCE_PROBLEM, 5, || Box::new(unfinished::check_site_maintenance)).of_site().instant(),
     Probe::routine(comparison::COMPARISON_PROBE, 5, stateful::<comparison::Comparison>).of_site().compared(),
     Probe::routine(damage::MISSING_CHUNKS_PROBLEM, 20, || Box::new(storage::check_chunks)).of_site().confirmed_after(20),
-    Probe::routine("own-comparison", 10, stateful::<comparison::WithoutMaster>).compared(),
+    Probe::routine(comparison::OWN_COMPARISON_PROBE, 10, stateful::<comparison::WithoutMaster>).compared(),
     Probe::routine("stranger", 300, || Box::new(host::check_address_conflicts)),
     Probe::routine("host-name", 60, || Box::new(host::check_host_name)),
     Probe::routine("vlan", 60, || Box::new(lan::check_guest_vlans)),
@@ -314,7 +323,7 @@ impl Probe {
             return write::failure(reason);
         }
         if self.name == NO_QUORUM_PROBLEM {
-            return members::no_quorum(&format!("its /etc/pve does not answer: {reason}"));
+            return quorum::no_quorum(&format!("its /etc/pve does not answer: {reason}"));
         }
         let message = format!("the probe \"{}\" has no result: {reason}", self.name);
         Problem::new(PromiseState::Unknown, self.name, message)

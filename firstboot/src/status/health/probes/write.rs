@@ -68,7 +68,7 @@ fn obstacle_to_write(root: &Sysroot, chunkservers: &[ChunkserverUsage]) -> Optio
         return Some("the data disks of a node are full");
     }
 
-    (!super::members::hears_master(root)).then_some("there is no Master")
+    (super::members::hears_master(root) == Some(false)).then_some("there is no Master")
 }
 
 pub(super) fn failure(reason: &str) -> Problem {

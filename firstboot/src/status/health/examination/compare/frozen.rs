@@ -6,7 +6,7 @@ use cias_platform::cluster::liveness::NotLive;
 use cias_status_page::problem::{FindingKind, Fix, Problem};
 
 use super::{REBUILD_COMMAND, ReportingNode};
-use crate::status::health::examination::node_report::PmxcfsState;
+use crate::status::health::probes::quorum::PmxcfsState;
 
 /// The finding about `node`, if its pmxcfs is frozen. `quorate` is a node whose quorum is credible.
 pub(super) fn frozen_pmxcfs_finding(

@@ -7,7 +7,7 @@ use cias_platform::cluster::ClusterStack;
 use cias_status_page::problem::{FindingKind, Fix, Problem};
 
 use super::ReportingNode;
-use crate::status::health::examination::node_report::PmxcfsState;
+use crate::status::health::probes::quorum::PmxcfsState;
 
 /// The finding about `node`, if it lacks quorum because it has missed an edit.
 pub(super) fn outdated_conf_finding(

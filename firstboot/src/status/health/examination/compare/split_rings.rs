@@ -5,7 +5,7 @@ use cias_platform::cluster::ClusterStack;
 use cias_status_page::problem::{FindingKind, Fix, Problem};
 
 use super::{ExaminedNode, ReportingNode};
-use crate::status::health::examination::node_report::PmxcfsState;
+use crate::status::health::probes::quorum::PmxcfsState;
 
 /// A finding for each node outside the Master's ring, if nothing but the split explains that there
 /// is no quorum.
