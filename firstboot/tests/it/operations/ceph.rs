@@ -287,7 +287,7 @@ fn the_status_names_a_dead_osd_and_the_guests_that_now_depend_on_their_node() {
 
     stop_daemons_of_c(&node);
     collect_until_status_says(&node, "Ceph's osd.0 on c is down");
-    super::survival::assert_predicts(&node, "uncertain Ceph has too few copies");
+    super::survival::assert_predicts(&node, "may-stay-down Ceph has too few copies");
 }
 
 #[test]
