@@ -72,8 +72,8 @@ fn scenario_cost(name: &str) -> (JobSize, u32) {
         "gateway" | "late-joiner" => (WholeMachine, 520),
         "readme-install" | "three-nodes" => (WholeMachine, 1200),
         "health" | "nemesis-networks" | "update" => (Containers, 800),
-        "alerts" | "guides" | "guides-removal" | "two-networks" | "upgrade-first"
-        | "upgrade-second" => (Containers, 600),
+        "alerts" | "alerts-mixed" | "alerts-once" | "guides" | "guides-removal"
+        | "two-networks" | "upgrade-first" | "upgrade-second" => (Containers, 600),
         "day-two"
         | "doctor"
         | "maintenance"

@@ -11,7 +11,7 @@ const MAIL_RULE: &str = "OUTPUT -p tcp --dport 25 -j REJECT";
 /// Loses only pings, so that the other steps can run meanwhile.
 const LOSS_RULE: &str = "INPUT -s 10.254.1.1 -p icmp --icmp-type echo-request -m statistic --mode nth --every 6 --packet 0 -j DROP";
 
-const FAIL_SMART: &str = r"printf '%s\n' '#!/bin/sh' '[ $4 != /dev/xvdb ] || exit 8' >/run/smartctl && install /run/smartctl /usr/sbin";
+pub(super) const FAIL_SMART: &str = r"printf '%s\n' '#!/bin/sh' '[ $4 != /dev/xvdb ] || exit 8' >/run/smartctl && install /run/smartctl /usr/sbin";
 
 const IS_SMART_RECORDED: &str = "grep -s smart:xvdb /var/lib/cias/mailed-problems.json";
 
@@ -29,13 +29,64 @@ pub(crate) fn run(rack: &mut Rack) -> Result<()> {
         "a path without packet loss was reported"
     );
 
-    dead_node_is_one_alert(rack)?;
+    dead_node_is_one_message(rack, 2, &["guest 101 restarts", "guest 102 "])?;
     node_sends_what_has_bounced(rack)?;
     rack.servers[0].run(crate::nemesis::FILL_DISK)?;
     rack.wait_for_mail(&["[space:/@pve-rack-a-0-1] failed"])
 }
 
-fn wait_for_alert(rack: &Rack, sender: usize, alert: &str) -> Result<()> {
+/// Each of these faults is noticed or sent by several nodes, and must arrive once.
+pub(crate) fn run_without_repeats(rack: &mut Rack) -> Result<()> {
+    rack.create_guest(0, 101, GuestDisks::Shared)?;
+    rack.wait_until_guest_protected(101)?;
+
+    outage_of_the_relay_repeats_nothing(rack)?;
+    hung_corosync_is_reported(rack)?;
+    dead_node_is_one_message(rack, 0, &["guest 101 restarts", "is the Master"])?;
+    forgotten_maintenance_outlasts_the_collector(rack)
+}
+
+fn outage_of_the_relay_repeats_nothing(rack: &Rack) -> Result<()> {
+    rack.wait_on_each(&format!("iptables -w -I {MAIL_RULE}"))?;
+    rack.servers[1].run(FAIL_SMART)?;
+    rack.wait_on(1, r#"grep '"delivery":"refused"' /run/cias/alerts.json"#)?;
+    rack.wait_on(
+        2,
+        r#"grep -E '"delivery":"(refused|stuck)"' /run/cias/alerts.json"#,
+    )?;
+
+    rack.wait_on_each(&format!("iptables -w -D {MAIL_RULE}"))?;
+    rack.wait_on_each("postqueue -f; mailq | grep empty")?;
+    rack.wait_on(1, IS_SMART_RECORDED)?;
+    let count = rack.count_mails(&["[smart:xvdb@pve-rack-a-1-1]"]);
+    ensure!(count == 1, "the alert has arrived {count} times");
+    rack.note("after an outage of the relay, the alert has arrived once");
+    Ok(())
+}
+
+fn hung_corosync_is_reported(rack: &Rack) -> Result<()> {
+    let pid = rack.servers[2].run(rack.shell().print_corosync_pid)?;
+    rack.servers[2].run(&format!("kill -STOP {pid}"))?;
+    rack.wait_for_mail(&["[no-quorum@pve-rack-a-1-2] failed"])?;
+    rack.note("a corosync that hangs is reported");
+    rack.servers[2].run(&format!("kill -CONT {pid}"))?;
+    rack.wait_for_mail(&["[no-quorum@pve-rack-a-1-2] resolved"])
+}
+
+/// The record stands for the twelve hours that an earlier collector has counted.
+fn forgotten_maintenance_outlasts_the_collector(rack: &Rack) -> Result<()> {
+    const AGES: &str = r#"{"site-maintenance":{"site-maintenance":43200}}"#;
+
+    let master = rack.wait_for_holder_of_vip()?;
+    rack.servers[master].run("touch /var/lib/cias/site-maintenance")?;
+    rack.wait_on(master, "grep '^health: the site is in' <<<$(cias status)")?;
+    rack.servers[master].run(&format!(
+        "echo '{AGES}' >/etc/pve/priv/cias/health/ages.json && pkill -f 'status-[c]ollector'"
+    ))?;
+    rack.wait_for_mail(&["[site-maintenance] warning"])
+}
+
+pub(super) fn wait_for_alert(rack: &Rack, sender: usize, alert: &str) -> Result<()> {
     let name = NODE_NAMES[sender];
     rack.wait_for_mail(&[&format!("From: CIAS <root@{name}."), alert])?;
     rack.note(&format!("{name} has sent {alert}"));
@@ -74,19 +125,27 @@ fn node_sends_what_has_bounced(rack: &Rack) -> Result<()> {
     wait_for_alert(rack, 1, "[smart:xvda@pve-rack-a-0-1] failed")
 }
 
-fn dead_node_is_one_alert(rack: &Rack) -> Result<()> {
+/// The server `index` runs guest 101. The message has all `parts`.
+fn dead_node_is_one_message(rack: &Rack, index: usize, parts: &[&str]) -> Result<()> {
+    let name = NODE_NAMES[index];
     let earlier_count = rack.mail_texts().len();
-    rack.servers[2].power_off()?;
-    rack.wait_for_mail(&[
-        "] failed: pve-rack-a-1-2 is unreachable\n",
-        "guest 101 restarts",
-        "guest 102 ",
-    ])?;
-    rack.wait_on(0, "ls /etc/pve/nodes/*-1/qemu-server/101.conf")?;
+    rack.servers[index].power_off()?;
+    let cause = format!("{name} is unreachable");
+    let subject = format!("[DLLL-CIAS] failed: {cause}");
+    rack.wait_for_mail(&[&[subject.as_str()], parts].concat())?;
+    super::wait_for_guest_host(rack, 101)?;
+    rack.wait_on(
+        1,
+        &format!("grep unreachable:{name} /etc/pve/priv/cias/health/mailed-more.json"),
+    )?;
 
-    let mut alerts = rack.mail_texts().split_off(earlier_count);
-    alerts.retain(|mail| mail.contains("] failed: ") || mail.contains("] warning: "));
-    ensure!(alerts.len() == 1, "found {alerts:#?}, wanted one alert");
-    rack.note(&alerts[0]);
+    let mut mails = rack.mail_texts().split_off(earlier_count);
+    mails.retain(|mail| {
+        [&cause, "] failed: ", "] warning: "]
+            .iter()
+            .any(|it| mail.contains(it))
+    });
+    ensure!(mails.len() == 1, "found {mails:#?}, wanted one message");
+    rack.note(&mails[0]);
     Ok(())
 }

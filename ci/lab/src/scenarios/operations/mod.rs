@@ -20,6 +20,7 @@ mod hooks;
 mod interrupted;
 mod interrupted_departures;
 mod master_loss;
+mod mixed_alerts;
 mod mounts;
 mod no_data_disk;
 mod one_site_file;
@@ -208,6 +209,18 @@ pub(crate) const ALL: &[Scenario] = &[
         alerts::run,
         "alerts arrive although a node or the Master cannot send, or has a full disk; a dead node is one alert"
     ),
+    scenario!(
+        "alerts-once",
+        3,
+        alerts::run_without_repeats,
+        "an alert arrives once after an outage of the relay, and a dead Master is one message"
+    ),
+    Scenario {
+        name: "alerts-mixed",
+        description: "new nodes join a founder of the last release, and all report and alert; needs ci/earlier",
+        image: ImageVariant::Services,
+        run: mixed_alerts::run,
+    },
     scenario!(
         "failing-disk",
         1,

@@ -20,7 +20,7 @@ use crate::rack::{DiskWriters, NODE_NAMES, Rack, STATUS_PAGE_PORT};
 use crate::site::ProgramsUnderTest;
 
 /// Where `ci/upgrade` puts the earlier programs.
-const EARLIER_RELEASE_DIR: &str = "target/lab/earlier";
+pub(super) const EARLIER_RELEASE_DIR: &str = "target/lab/earlier";
 
 /// Where the job `upgrade-first` puts the programs of [`FIRST_VERSION`].
 const FIRST_RELEASE_DIR: &str = "target/lab/first-release";
@@ -165,7 +165,7 @@ fn upgrade_three_nodes(rack: &Rack, version: &str) -> Result<()> {
     check_guest_writes(rack, 2)
 }
 
-fn earlier_version(directory: &Path) -> Result<String> {
+pub(super) fn earlier_version(directory: &Path) -> Result<String> {
     let command = Command::new(directory.join("cias-builder").display().to_string());
     let output = HostRunner::unrestricted()
         .run(&command.arg("--version"))
@@ -178,7 +178,7 @@ fn earlier_version(directory: &Path) -> Result<String> {
 }
 
 /// A lab whose servers are installed by the programs in `directory`.
-fn earlier_lab(lab: &Lab, directory: &Path, version: &str) -> Result<Lab> {
+pub(super) fn earlier_lab(lab: &Lab, directory: &Path, version: &str) -> Result<Lab> {
     let is_pve3 = lab.platform() == Platform::Pve3;
     let mut earlier = if version == FIRST_VERSION {
         ensure!(is_pve3, "{version} does not run on Proxmox VE 9");
@@ -226,7 +226,7 @@ fn copy_as_on_openvz(program: &Path, directory: &Path) -> Result<PathBuf> {
     Ok(copy)
 }
 
-fn todays_package(lab: &Lab) -> Result<Vec<u8>> {
+pub(super) fn todays_package(lab: &Lab) -> Result<Vec<u8>> {
     let flavour = match lab.platform() {
         Platform::Pve3 => InitFlavour::SysVinit,
         Platform::Pve9 => InitFlavour::Systemd,
