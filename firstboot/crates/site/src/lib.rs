@@ -7,6 +7,7 @@
 mod address;
 mod api_user;
 mod builtin;
+pub mod ceph;
 pub mod changes;
 pub mod decode;
 mod defaults;
@@ -95,6 +96,8 @@ pub struct Site {
     pub install: InstallConfig,
     pub disks: DisksConfig,
     pub moosefs: MoosefsConfig,
+    #[serde(skip_serializing_if = "ceph::CephConfig::is_disabled")]
+    pub ceph: ceph::CephConfig,
     pub backup: BackupConfig,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub storage: Vec<storage::StorageConfig>,

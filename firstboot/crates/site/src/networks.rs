@@ -41,11 +41,18 @@ pub enum Traffic {
     Corosync,
     Migration,
     Moosefs,
+    Ceph,
     Guests,
 }
 
 impl Traffic {
-    const ALL: [Self; 4] = [Self::Corosync, Self::Migration, Self::Moosefs, Self::Guests];
+    const ALL: [Self; 5] = [
+        Self::Corosync,
+        Self::Migration,
+        Self::Moosefs,
+        Self::Ceph,
+        Self::Guests,
+    ];
 
     /// The word in the site file.
     pub fn name(self) -> &'static str {
@@ -53,6 +60,7 @@ impl Traffic {
             Self::Corosync => "corosync",
             Self::Migration => "migration",
             Self::Moosefs => "moosefs",
+            Self::Ceph => "ceph",
             Self::Guests => "guests",
         }
     }

@@ -41,6 +41,12 @@ pub(crate) fn require_safe(
             )));
         }
     }
+    let (from, to) = (old.ceph_network(), new.ceph_network());
+    if old.ceph.enable && from != to {
+        return Err(refused(&format!(
+            "Ceph's network would change from {from} to {to}, but its monitors keep their addresses: leave Ceph in {from}"
+        )));
+    }
     require_same_bridges(old, new)?;
     require_fitting_links(root, node, old, new)
 }

@@ -131,6 +131,10 @@ fn values_that_need_pve9(site: &Site) -> Vec<(String, String, String)> {
         ));
     };
 
+    if site.ceph.enable {
+        let problem = "CIAS cannot set up Ceph on Proxmox VE 3.2";
+        report("ceph.enable", problem, "choose MooseFS");
+    }
     let general = &site.site;
     if general
         .ssh_keys

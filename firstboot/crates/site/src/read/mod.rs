@@ -18,7 +18,7 @@ use super::{
     MasterConfig, MoosefsConfig, NetworkConfig, NotifyConfig, PowerConfig, RoleConfig, Site,
     SiteSecrets, WatchConfig, gateway, guests, keys, ports, status_page,
 };
-use crate::{api_user, proxmox, storage};
+use crate::{api_user, ceph, proxmox, storage};
 
 pub(crate) const BOND_MODES: &[&str] = &[
     "balance-rr",
@@ -130,6 +130,7 @@ pub(super) fn site(root: &TableReader, secrets_file: Option<&SecretsFile>) -> Si
         install: servers::install(&root.section("install")),
         disks: servers::disks(&root.section("disks")),
         moosefs: moosefs(&root.section("moosefs"), nodes_network),
+        ceph: ceph::read(&root.section("ceph")),
         backup: backup(&root.section("backup")),
         storage: root.sections("storage").iter().map(storage::read).collect(),
         proxmox: proxmox::read(&root.section("proxmox")),

@@ -148,7 +148,7 @@ pub static SITE_KEYS: &[SiteKey] = &[
         "each node gets the address in it that ends like its address in the LAN")
         .with_example("172.16.0.0/16").since("0.3.0").reported_as("networks"),
     key("networks.carries", AfterReboot,
-        "what uses the network; `cias site apply` adds no link to corosync")
+        "what uses the network; `cias site apply` adds no link to corosync, and does not move Ceph")
         .since("0.3.0").reported_as("networks"),
 
     key("enrol.mode", AtOnce, "which servers may join")
@@ -330,7 +330,7 @@ pub static SITE_KEYS: &[SiteKey] = &[
         .since("0.3.0"),
 
     key("moosefs.enable", Never,
-        "whether the site [uses MooseFS](../how-to/use-ceph-or-zfs.md)")
+        "whether the site [uses MooseFS](../concepts/storage.md)")
         .with_default(Flag(true)).since("0.2.0"),
     key("moosefs.goal", AtOnce, "number of copies of each chunk")
         .with_default(Number(2)),
@@ -352,6 +352,14 @@ pub static SITE_KEYS: &[SiteKey] = &[
         "whether the web view on port 9425, which has no login, is open on `network.wan_address` \
          too")
         .with_default(Flag(false)).since("0.2.0"),
+
+    key("ceph.enable", Never,
+        "whether the nodes [set up Ceph](../how-to/use-ceph.md) on their data disks; needs Proxmox \
+         VE 9 and `moosefs.enable = false`")
+        .with_default(Flag(false)).since("0.4.0"),
+    key("ceph.release", AtNextUse,
+        "the release for nodes that lack Ceph; a change upgrades no node")
+        .with_default(Text("tentacle")).since("0.4.0"),
 
     key("backup.guests", AtOnce,
         "when guests are backed up; `init` writes 04:00, because summer time skips 02:00. Proxmox \

@@ -16,6 +16,7 @@ pub fn first_release_of_value(path: &str, value: &Value) -> Option<&'static str>
         "install.disk.path" | "nodes.machine.install.disk.path" => values::is_disk_pattern(text),
         "network.mtu" | "networks.mtu" => !matches!(value.as_integer(), Some(1500..=9000)),
         "network.ntp" | "storage.server" => !text.contains('.') && text.parse::<IpAddr>().is_err(),
+        "networks.carries" => text == "ceph",
         "nodes.machine.name" | "nodes.name_pattern" | "storage.nodes" => {
             text.contains(char::is_uppercase)
         }

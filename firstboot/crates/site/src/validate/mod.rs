@@ -3,6 +3,7 @@
 
 mod addresses;
 mod api_users;
+mod ceph;
 mod gateway;
 mod lan;
 mod names;
@@ -44,6 +45,7 @@ pub(super) fn cross_check(site: &Site, findings: &Findings) {
     validator.check_disk_sizes();
     validator.check_mail_relay();
     validator.check_storages();
+    validator.check_ceph();
     validator.check_api_users();
     validator.add_warnings();
 

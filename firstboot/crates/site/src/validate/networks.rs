@@ -103,11 +103,16 @@ impl SiteValidator<'_> {
             let problem = "it lists moosefs, but moosefs.enable is false";
             return Some(conflict("carries", problem, "remove the entry"));
         }
+        if network.carries(Traffic::Ceph) && !self.site.ceph.enable {
+            let problem = "it lists ceph, but ceph.enable is false";
+            return Some(conflict("carries", problem, "remove the entry"));
+        }
 
         for (traffic, limit) in [
             (Traffic::Corosync, MAX_COROSYNC_NETWORKS),
             (Traffic::Migration, 1),
             (Traffic::Moosefs, 1),
+            (Traffic::Ceph, 1),
         ] {
             let others = earlier.iter().filter(|other| other.carries(traffic));
             let count = others.count() + 1;

@@ -11,6 +11,9 @@ const RESERVED_NAMES: [&str; 5] = ["local", "local-lvm", "a_mfs", "mfs-backup", 
 impl SiteValidator<'_> {
     pub(super) fn check_storages(&self) {
         let mut taken = BTreeSet::from(RESERVED_NAMES);
+        if self.site.ceph.enable {
+            taken.insert(crate::ceph::POOL);
+        }
         taken.extend(self.site.nas.iter().map(|nas| nas.name.as_str()));
         for (index, storage) in self.site.storage.iter().enumerate() {
             let path = format!("storage[{index}]");

@@ -60,7 +60,7 @@ impl SiteValidator<'_> {
 
     /// The gateway VM's backups go to `MooseFS`.
     fn warn_about_gateway_without_moosefs(&self) {
-        if !self.site.moosefs.enable && self.site.gateway.is_some() {
+        if !self.site.moosefs.enable && !self.site.ceph.enable && self.site.gateway.is_some() {
             self.findings.warn(
                 "moosefs.enable",
                 "without MooseFS nothing backs up the gateway VM, so it cannot be restored when its node dies: add a backup job for VM 100 to a NAS",
