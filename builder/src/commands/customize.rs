@@ -131,6 +131,7 @@ impl SiteChange {
 
         let (build_id, files) = screen.site_files(&loaded.site, &loaded.text, &manifest_bytes)?;
         let mut notes = loaded.warnings.clone();
+        notes.extend(crate::payload::ceph::check_release(&loaded.site, iso, &[])?);
         notes.extend(target.permission_warning());
         if loaded.site.secrets.key != payload.site()?.secrets.key {
             notes.push(

@@ -2,6 +2,7 @@
 
 mod apt_sources;
 pub(crate) mod base_system;
+pub(crate) mod ceph;
 pub(crate) mod choose;
 pub(crate) mod closure;
 mod file_conflicts;

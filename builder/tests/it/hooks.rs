@@ -75,12 +75,9 @@ fn build_and_customize_put_the_files_on_the_iso_and_inspect_shows_their_checksum
 
 const STAND_INS: &str = r#"# Stand-ins, which record each change in the file `made`, and refuse to make it twice.
 make() { ! grep -sqxF -- "$*" made && echo "$*" >>made; }
-sleep() { :; }
 pvesh() { make "$@"; }
 zpool() { grep -sq disks/zfs made; }
 pvesm() { case $1 in add) make "$@" ;; *) grep -q "$2" made ;; esac; }
-ceph() { case $4 in stat) echo "e3: $(grep -c /mon/ made) mons" ;; *) grep -sq "/mon/$5" made ;; esac; }
-pveceph() { case $* in install*) read -r _ ;; init*) ;; 'pool get'*) grep -q ^pool made ;; *) make "$@" ;; esac; }
 . "./$0"
 "#;
 
@@ -102,13 +99,7 @@ fn changes_of_example(name: &str) -> String {
         shell
             .args(["-c", STAND_INS, &hook.script])
             .current_dir(bench.path());
-        shell.envs([
-            ("CIAS_HOOK", &*hook.name),
-            ("CIAS_NODE", "pve1"),
-            ("CIAS_NODES", "pve1 pve2 pve3 pve4"),
-            ("CIAS_NODE_ADDRESSES", "10.0.0.1 10.0.0.2 10.0.0.3 10.0.0.4"),
-            ("CIAS_LAN", "10.0.0.0/8"),
-        ]);
+        shell.envs([("CIAS_HOOK", &*hook.name), ("CIAS_NODE", "pve1")]);
         assert_success(&shell.output().unwrap());
     }
     let changes = String::from_utf8(bench.bytes("made")).unwrap();
@@ -116,19 +107,10 @@ fn changes_of_example(name: &str) -> String {
 }
 
 #[test]
-fn the_examples_take_only_their_nodes_disks_and_can_be_repeated() {
+fn the_example_takes_only_its_nodes_disks_and_can_be_repeated() {
     assert_eq!(
         changes_of_example("zfs-pool"),
         "create /nodes/pve1/disks/zfs --name tank --raidlevel mirror --devices SERIAL1,SERIAL2\n\
          add zfspool tank --pool tank --content images,rootdir\n"
-    );
-    assert_eq!(
-        changes_of_example("ceph"),
-        "create /nodes/pve1/ceph/mon/pve1 --mon-address 10.0.0.1\n\
-         create /nodes/pve2/ceph/mon/pve2 --mon-address 10.0.0.2\n\
-         create /nodes/pve3/ceph/mon/pve3 --mon-address 10.0.0.3\n\
-         osd create SERIAL1\n\
-         osd create SERIAL2\n\
-         pool create guests --add_storages 1\n"
     );
 }

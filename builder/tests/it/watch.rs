@@ -9,7 +9,7 @@ use std::process::{Command, Output};
 use cias_host::needs_root;
 use cias_status_page::announcement::Announcement;
 use cias_status_page::readings::ServerProgress;
-use cias_status_page::snapshot::Setup;
+use cias_status_page::snapshot::{CephStorage, Setup, Snapshot};
 use serde_json::Value;
 
 use crate::bench::HASH;
@@ -164,4 +164,31 @@ fn the_founders_page_is_enough_without_the_vip_the_udp_port_or_the_secrets() {
     fs::remove_file(workstation.dir.path().join("keys.toml")).unwrap();
     let output = workstation.run(&format!("{line} --no-secrets"));
     assert!(output.status.success(), "{output:?}");
+}
+
+#[test]
+fn three_nodes_with_ceph_are_ready_only_once_it_has_a_pool() {
+    needs_root!();
+    let wait = "Ceph waits for OSDs on 3 nodes";
+    let mut page: Snapshot = serde_json::from_str(EXAMPLE).unwrap();
+    page.nodes[2] = page.nodes[1].clone();
+    page.promises[0].notes.push(wait.to_owned());
+
+    for (ceph, code) in [(None, 6), (Some(CephStorage::default()), 0)] {
+        page.ceph = ceph;
+        let workstation = Workstation::new();
+        let file = workstation.dir.path().join("site.toml");
+        let tables = "[ceph]\nenable = true\n[moosefs]\nenable = false\n";
+        let site = fs::read_to_string(&file).unwrap();
+        fs::write(&file, site.replace("[moosefs]\n", tables)).unwrap();
+        workstation.serve(VIP, "200 OK", &serde_json::to_string(&page).unwrap());
+
+        let output = workstation.run("watch site.toml --until-nodes 3 --timeout 1s");
+        assert_eq!(output.status.code(), Some(code), "{output:?}");
+        assert!(String::from_utf8_lossy(&output.stdout).contains(wait));
+        assert_eq!(
+            String::from_utf8_lossy(&output.stderr).contains(wait),
+            code == 6
+        );
+    }
 }

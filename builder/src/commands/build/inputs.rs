@@ -15,6 +15,7 @@ use crate::image::manifest::ToolVersions;
 use crate::image::plan::{AddedFile, BootFiles, ByteRange};
 use crate::io::progress::Progress;
 use crate::io::{stdout_image, workdir};
+use crate::payload::ceph;
 use crate::payload::local_debs::LocalDeb;
 use crate::payload::shipped::PackageSelection;
 use crate::payload::{local_debs, node_program};
@@ -93,6 +94,11 @@ pub(crate) fn open_and_check(
     selection.require_fits_site(&site_file.site)?;
 
     let mut warnings = [&site_file.warnings[..], &probed.notes].concat();
+    warnings.extend(ceph::check_release(
+        &site_file.site,
+        &args.iso,
+        &args.packages,
+    )?);
     if gateway_archive.is_some() && site_file.site.gateway.is_none() {
         warnings.push(
             "the gateway VM is on the ISO, but nobody imports it: the site has no gateway.kind"

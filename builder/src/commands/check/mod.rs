@@ -12,11 +12,11 @@ use cias_site::{Finding, LoadedSite};
 use clap::Args;
 pub(super) use plan::SitePlan;
 use serde_json::json;
-pub(super) use warnings::{NO_GATEWAY_PASSWORD, about_defaults};
+pub(super) use warnings::{NO_GATEWAY_PASSWORD, about_ceph, about_defaults};
 
 use crate::io::output;
-use crate::payload::local_debs;
 use crate::payload::shipped::{OmittedProgram, PackageSelection};
+use crate::payload::{ceph, local_debs};
 use crate::source::family::Family;
 use crate::source::secrets::{SecretsArgs, findings_error};
 use crate::source::site_fit::SiteTarget;
@@ -135,12 +135,16 @@ fn print_plan(
     args: &CheckArgs,
 ) -> Result<()> {
     let plan = SitePlan::new(&loaded.site);
-    let warnings = [
+    let mut warnings = [
         loaded.warnings.clone(),
         warnings::about_servers(loaded, family, !args.no_secrets),
         about_defaults(loaded, family),
+        about_ceph(loaded),
     ]
     .concat();
+    if let Some(iso) = &args.iso {
+        warnings.extend(ceph::check_release(&loaded.site, iso, &args.packages)?);
+    }
     let elects_master = plan::can_fail_over(&loaded.site, selection);
     let actions = automatic::actions(&loaded.site, family.fencer(), elects_master);
     let limitations = selection.limitations();

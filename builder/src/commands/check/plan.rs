@@ -10,7 +10,7 @@ use cias_site::networks::{ExtraNetwork, Traffic};
 use cias_site::vrid::virtual_router_id;
 use cias_site::{
     DiskFilter, DisksConfig, MAX_NODES, MachineEntry, NasConfig, NicRules, NodeIdentity, Site,
-    gateway,
+    ceph, gateway,
 };
 use serde::Serialize;
 
@@ -241,6 +241,9 @@ impl SitePlan {
             site.enrol.port,
         );
 
+        if site.ceph.enable {
+            text += &ceph_lines(site);
+        }
         text += &status_page_line(site, &self.urls(site, selection));
         let has_admins = site.gateway.is_some() || !site.status_page.admin_networks.is_empty();
         if site.moosefs.enable && selection.has_moosefs() && !has_admins {
@@ -299,6 +302,23 @@ impl SitePlan {
 /// A Master's successor needs the VIP, and MooseFS's metadata unless the site has turned MooseFS off.
 pub(super) fn can_fail_over(site: &Site, selection: &PackageSelection) -> bool {
     selection.has_keepalived() && (selection.has_moosefs() || !site.moosefs.enable)
+}
+
+fn ceph_lines(site: &Site) -> String {
+    let clocks = if site.network.ntp.is_empty() {
+        "Ceph      needs exact clocks, from the Internet unless you set network.ntp\n"
+    } else {
+        ""
+    };
+    format!(
+        "Ceph      {} in {}, from Proxmox's {} repository unless it is on the ISO\n\
+         Ceph      an OSD on each data disk, and the storage {} once {} nodes have one\n{clocks}",
+        site.ceph.release.name(),
+        site.ceph_network(),
+        site.ceph_repository(),
+        ceph::POOL,
+        ceph::MIN_NODES,
+    )
 }
 
 /// The line on where the status page is, and who may open it.

@@ -82,6 +82,33 @@ pub(crate) fn about_defaults(loaded: &LoadedSite, family: &dyn Family) -> Vec<St
         .collect()
 }
 
+/// The warnings about a site with Ceph.
+pub(crate) fn about_ceph(loaded: &LoadedSite) -> Vec<String> {
+    let site = &loaded.site;
+    if !site.ceph.enable {
+        return Vec::new();
+    }
+
+    let mut warnings = Vec::new();
+    let is_in_ceph = |name: &String| {
+        let storage = site.storage.iter().find(|it| it.name == *name);
+        storage.is_some_and(|it| it.kind == "cephfs" && !it.options.contains_key("monhost"))
+    };
+    if site.backup.storage.as_ref().is_none_or(is_in_ceph) {
+        let key = "backup.storage";
+        let sentence = "nothing is backed up outside Ceph, which stops working if its monitors' \
+                        system disks are lost: name a storage outside the cluster";
+        warnings.push(located(loaded, key, key, sentence));
+    }
+    if site.ceph_repository() == "enterprise" {
+        let key = "proxmox.repository";
+        let sentence = "unless Ceph is on the ISO, each node waits for it until you have entered \
+                        that node's subscription key";
+        warnings.push(located(loaded, key, key, sentence));
+    }
+    warnings
+}
+
 fn located(loaded: &LoadedSite, path: &str, key: &str, sentence: &str) -> String {
     let file = cias_site::escape_invisible(&loaded.file);
     let (line, column) = loaded.locations.of(path);

@@ -15,6 +15,7 @@ use cias_platform::Platform;
 use cias_site::{HardwareId, NodeIdentity, Site, installed};
 use serde::Serialize;
 
+use super::ceph::CephForecast;
 use super::uncertainties;
 
 /// What would happen on one server.
@@ -33,6 +34,9 @@ pub(crate) struct ServerForecast {
     pub(crate) data: Vec<DataDiskForecast>,
     /// The site uses `MooseFS`, and this server would be installed without a disk for it.
     pub(crate) lacks_data_disk: bool,
+    /// Only in a site with Ceph, and for a server that would be installed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) ceph: Option<CephForecast>,
     /// The NICs, those in the bond first.
     #[serde(rename = "ports")]
     pub(crate) nics: Vec<NicForecast>,
@@ -79,7 +83,10 @@ pub(crate) struct DataDiskForecast {
     pub(crate) rotational: bool,
     /// Whether the disk is formatted, which destroys its data.
     pub(crate) formatted: bool,
-    /// The mount point; `None` if the disk is left alone.
+    /// Whether the disk becomes or stays an OSD of Ceph.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) osd: bool,
+    /// The mount point; `None` for an OSD, and if the disk is left alone.
     #[serde(rename = "point")]
     pub(crate) mount_point: Option<String>,
     /// Why the disk is left alone.
@@ -149,6 +156,12 @@ impl ServerForecast {
         let items = system.as_ref().map_or_else(Vec::new, |system| {
             plan_data_disks(platform, site, survey, system)
         });
+        let data: Vec<_> = items
+            .iter()
+            .filter_map(|item| DataDiskForecast::of(item, site))
+            .collect();
+        let ceph = (site.ceph.enable && system.is_some())
+            .then(|| CephForecast::new(site, &server_facts, &data));
         let node = if site.is_founder(&hardware_id) {
             Some(site.founder_identity(entry))
         } else {
@@ -191,7 +204,8 @@ impl ServerForecast {
                 .iter()
                 .map(|line| line.trim().to_owned())
                 .collect(),
-            data: items.iter().filter_map(DataDiskForecast::of).collect(),
+            data,
+            ceph,
             lacks_data_disk: site.moosefs.enable
                 && system.is_some()
                 && items.iter().all(|item| item.mount_point().is_none()),
@@ -257,6 +271,11 @@ fn plan_data_disks(
         if let Some(look) = survey.installer.inspections.get(&item.disk.name) {
             item.protect_installation(look);
         }
+    }
+    if site.ceph.enable {
+        items
+            .iter_mut()
+            .for_each(data_disks::PlannedDisk::restrict_to_osd);
     }
     items
 }
@@ -330,18 +349,25 @@ impl SystemDiskForecast {
 }
 
 impl DataDiskForecast {
+    pub(crate) fn is_used(&self) -> bool {
+        self.osd || self.mount_point.is_some()
+    }
+
     /// `None` for the system disk.
-    fn of(item: &data_disks::PlannedDisk) -> Option<Self> {
+    fn of(item: &data_disks::PlannedDisk, site: &Site) -> Option<Self> {
+        let keeps_osd = site.ceph.enable && item.disk.carries_osd();
         let reason = match &item.verdict {
             DiskVerdict::System => return None,
+            _ if keeps_osd => None,
             DiskVerdict::Refuse(reason) => Some(reason.clone()),
             DiskVerdict::Format | DiskVerdict::Reuse { .. } => None,
         };
-        let formatted = item.verdict == DiskVerdict::Format;
+        let formatted = item.verdict == DiskVerdict::Format && !keeps_osd;
         Some(Self {
             name: item.disk.describe(),
             rotational: item.disk.rotational,
             formatted,
+            osd: keeps_osd || (site.ceph.enable && formatted),
             mount_point: item.mount_point(),
             reason,
         })

@@ -1,6 +1,7 @@
 //! `cias-builder match`: predicts what a site file would do on servers, from their
 //! `cias facts --json`.
 
+mod ceph;
 mod facts;
 mod machine;
 mod text;
@@ -26,7 +27,8 @@ use crate::source::site_fit::SiteTarget;
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 Exit codes: 0 it would install, on each machine; 3 the site file or the facts
-can't be used; 5 the installer would refuse one, for the reason that is shown.
+can't be used; 5 the installer would refuse one, or Ceph could not work, for the
+reason that is shown.
 
 Examples:
   cias facts --json >facts.json
@@ -113,7 +115,7 @@ pub(crate) fn run(args: &MatchArgs) -> Result<()> {
     }
 
     warn_of_missing_storage(&machines);
-    if loaded.site.moosefs.enable {
+    if loaded.site.moosefs.enable || loaded.site.ceph.enable {
         warn_of_mixed_disks(&machines);
     }
 
@@ -122,14 +124,16 @@ pub(crate) fn run(args: &MatchArgs) -> Result<()> {
         .filter(|machine| machine.refusal.is_some())
         .map(|machine| machine.facts.as_str())
         .collect();
-    if refused.is_empty() {
-        return Ok(());
+    if !refused.is_empty() {
+        return Err(ErrorClass::Refused.error(format!(
+            "{}: the installer would refuse, for the reason that is marked REFUSED",
+            refused.join(", ")
+        )));
     }
-
-    Err(ErrorClass::Refused.error(format!(
-        "{}: the installer would refuse, for the reason that is marked REFUSED",
-        refused.join(", ")
-    )))
+    if loaded.site.ceph.enable {
+        ceph::require_usable(&machines)?;
+    }
+    Ok(())
 }
 
 fn warn_of_missing_storage(machines: &[ServerForecast]) {
@@ -142,14 +146,11 @@ fn warn_of_missing_storage(machines: &[ServerForecast]) {
     }
 }
 
-/// MooseFS spreads the copies of a chunk over all data disks, whatever their speed.
+/// MooseFS and Ceph spread their copies over all data disks, whatever their speed.
 fn warn_of_mixed_disks(machines: &[ServerForecast]) {
     let example = |rotational: bool| {
         machines.iter().find_map(|machine| {
-            let mut used = machine
-                .data
-                .iter()
-                .filter(|disk| disk.mount_point.is_some());
+            let mut used = machine.data.iter().filter(|disk| disk.is_used());
             let disk = used.find(|disk| disk.rotational == rotational)?;
             Some(format!("{}: {}", machine.facts, disk.name))
         })

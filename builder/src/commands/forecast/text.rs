@@ -16,11 +16,7 @@ fn summary_line(machine: &ServerForecast) -> String {
     let mut text = String::new();
     let what = match (&machine.refusal, &machine.system) {
         (None, Some(system)) => {
-            let data = machine
-                .data
-                .iter()
-                .filter(|disk| disk.mount_point.is_some())
-                .count();
+            let data = machine.data.iter().filter(|disk| disk.is_used()).count();
             let names: Vec<&str> = bonded_nics(machine)
                 .map(|port| port.name.as_str())
                 .collect();
@@ -35,7 +31,7 @@ fn summary_line(machine: &ServerForecast) -> String {
         (refusal, _) => format!("REFUSED: {}", refusal.as_deref().unwrap_or_default()),
     };
     push_line(&mut text, format_args!("{}: {what}", machine.facts));
-    for sentence in &machine.unmatched_ports {
+    for sentence in warnings(machine) {
         push_line(&mut text, format_args!("  warning: {sentence}"));
     }
     text
@@ -86,6 +82,8 @@ fn full_report(machine: &ServerForecast) -> String {
 
     for disk in &machine.data {
         let fate = match (&disk.mount_point, &disk.reason) {
+            _ if disk.osd && disk.formatted => "erased, and given to Ceph as an OSD".to_owned(),
+            _ if disk.osd => "an OSD, kept as it is, and used only by its own Ceph".to_owned(),
             (Some(point), _) if disk.formatted => format!("formatted, and mounted at {point}"),
             (Some(point), _) => format!("this site's own, mounted at {point} as it is"),
             (None, reason) => format!("left alone, {}", reason.as_deref().unwrap_or_default()),
@@ -114,7 +112,7 @@ fn full_report(machine: &ServerForecast) -> String {
             format_args!("port      {name}, {mac}{driver}: {fate}"),
         );
     }
-    for sentence in &machine.unmatched_ports {
+    for sentence in warnings(machine) {
         push_line(&mut text, format_args!("warning   {sentence}"));
     }
 
@@ -133,6 +131,11 @@ fn full_report(machine: &ServerForecast) -> String {
         push_line(&mut text, format_args!("unknown   {sentence}"));
     }
     text
+}
+
+fn warnings(machine: &ServerForecast) -> impl Iterator<Item = &String> {
+    let about_ceph = machine.ceph.iter().flat_map(|ceph| &ceph.warnings);
+    machine.unmatched_ports.iter().chain(about_ceph)
 }
 
 fn bonded_nics(machine: &ServerForecast) -> impl Iterator<Item = &NicForecast> {

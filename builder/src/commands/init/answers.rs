@@ -8,6 +8,7 @@ use anyhow::Result;
 use cias_host::interrupt::Interrupt;
 use cias_host::outcome::ErrorClass;
 use cias_platform::installer;
+use cias_site::ceph::CephRelease;
 use cias_site::{Network, ProxmoxConfig, ProxmoxVersion, values};
 
 use super::admin_networks;
@@ -21,8 +22,9 @@ use super::login_keys;
 use super::names::NameAnswers;
 use super::network::{self, SiteAddresses};
 use super::questions::{InitQuestion, Prompter, ask, parse_option, parse_yes_no};
-use super::storage::{STORAGE_QUESTION, SharedStorage};
+use super::storage::{BACKUP_QUESTION, NfsExport, STORAGE_QUESTION, SharedStorage};
 use super::terminal::TerminalSession;
+use crate::payload::ceph::IsoVersions;
 use crate::source::site_fit::SiteTarget;
 
 const MAX_HASH_FILE_BYTES: u64 = 4096;
@@ -78,6 +80,8 @@ pub(crate) struct SiteAnswers {
     pub(crate) system_disk: SystemDiskRule,
     pub(crate) erases_data: bool,
     pub(crate) storage: SharedStorage,
+    pub(crate) ceph_release: Option<CephRelease>,
+    pub(crate) backup_storage: Option<NfsExport>,
     pub(crate) repository: Option<String>,
     pub(crate) timezone: String,
     pub(crate) keyboard: String,
@@ -134,12 +138,8 @@ pub(crate) fn collect_answers(
         SystemDiskRule::parse,
     )?;
     let erases_data = system_disk.resolve_consent(&questions, args.erase_data.as_deref())?;
-    let storage = questions.answer(
-        &STORAGE_QUESTION,
-        args.shared_storage.as_deref(),
-        SharedStorage::parse,
-    )?;
-    let repository = resolve_repository(&questions, args.repository.as_deref(), target)?;
+    let (storage, backup_storage) = resolve_storages(&questions, args, target)?;
+    let repository = resolve_repository(&questions, args, &storage, target)?;
     let timezone = questions.answer(&TIMEZONE_QUESTION, args.timezone.as_deref(), |text| {
         names.timezone(text)
     })?;
@@ -151,9 +151,12 @@ pub(crate) fn collect_answers(
     } else {
         ask(LICENCE_PROMPT, "", parse_yes_no)?
     };
-    let gateway = args
-        .gateway_vm
-        .resolve(&questions, addresses.lan(), hashes.gateway_admin)?;
+    let gateway = if storage.is_ceph() {
+        None
+    } else {
+        args.gateway_vm
+            .resolve(&questions, addresses.lan(), hashes.gateway_admin)?
+    };
     let admin_networks = admin_networks::resolve(
         &questions,
         args.admin_networks.as_deref(),
@@ -174,7 +177,9 @@ pub(crate) fn collect_answers(
         names: cluster_names,
         system_disk,
         erases_data,
+        ceph_release: choose_ceph_release(args, &storage)?,
         storage,
+        backup_storage,
         repository,
         timezone,
         keyboard,
@@ -243,14 +248,50 @@ fn parse_domain(text: &str, target: &SiteTarget) -> Result<String, String> {
     }
 }
 
+/// The shared storage, and the one for backups. Only a site with Ceph is asked for the second.
+fn resolve_storages(
+    questions: &Prompter,
+    args: &InitArgs,
+    target: &SiteTarget,
+) -> Result<(SharedStorage, Option<NfsExport>)> {
+    let wants_gateway = args.gateway_vm.kind.as_ref().is_some_and(|it| it != "none");
+    let shared = questions.answer(&STORAGE_QUESTION, args.shared_storage.as_deref(), |text| {
+        let storage = SharedStorage::parse(text, target.family.platform().site_version())?;
+        if storage.is_ceph() && wants_gateway {
+            return Err("another kind, because the gateway VM is backed up to MooseFS".to_owned());
+        }
+        Ok(storage)
+    })?;
+
+    let given = args.backup_storage.as_deref();
+    if given.is_none() && !shared.is_ceph() {
+        return Ok((shared, None));
+    }
+    let backups = questions.answer(&BACKUP_QUESTION, given, NfsExport::parse_backup_storage)?;
+    Ok((shared, backups))
+}
+
+fn choose_ceph_release(args: &InitArgs, storage: &SharedStorage) -> Result<Option<CephRelease>> {
+    if !storage.is_ceph() {
+        return Ok(None);
+    }
+    let fitting = match &args.iso {
+        Some(iso) => IsoVersions::read(iso, &[])?.best_release(),
+        None => None,
+    };
+    Ok(fitting.or(CephRelease::ALL.last().copied()))
+}
+
 fn resolve_repository(
     questions: &Prompter,
-    given: Option<&str>,
+    args: &InitArgs,
+    storage: &SharedStorage,
     target: &SiteTarget,
 ) -> Result<Option<String>> {
+    let given = args.repository.as_deref();
     let has_repositories = target.family.has_repositories();
     let is_asked = has_repositories && questions.is_interactive();
-    if given.is_none() && !is_asked {
+    if given.is_none() && !is_asked && !storage.is_ceph() {
         return Ok(None);
     }
     if !has_repositories {
@@ -273,8 +314,8 @@ fn validate_options(args: &InitArgs, target: &SiteTarget) -> Result<()> {
     GATEWAY_QUESTION.validate(args.gateway.as_deref(), SiteAddresses::for_gateway)?;
     SYSTEM_DISK_QUESTION.validate(args.system_disk.as_deref(), SystemDiskRule::parse)?;
     disk::ERASE_DATA_QUESTION.validate(args.erase_data.as_deref(), parse_yes_no)?;
-    STORAGE_QUESTION.validate(args.shared_storage.as_deref(), SharedStorage::parse)?;
-    resolve_repository(&Prompter::Unattended, args.repository.as_deref(), target)?;
+    let (storage, _) = resolve_storages(&Prompter::Unattended, args, target)?;
+    resolve_repository(&Prompter::Unattended, args, &storage, target)?;
     args.names.validate()?;
     TIMEZONE_QUESTION.validate(args.timezone.as_deref(), |text| names.timezone(text))?;
     KEYBOARD_QUESTION.validate(args.keyboard.as_deref(), |text| names.keyboard(text))?;

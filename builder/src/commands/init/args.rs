@@ -76,21 +76,29 @@ pub struct InitArgs {
     /// data can then be the smallest, too. Data disks of CIAS stay protected.
     #[arg(long, value_name = "ANSWER")]
     pub(crate) erase_data: Option<String>,
-    /// Shared storage: disks, system-disk=GIB, nfs=HOST:/EXPORT or none [default: disks]
+    /// Shared storage: disks, system-disk=GIB, ceph, nfs=HOST:/EXPORT or none [default: disks]
     ///
     /// With disks, MooseFS takes all blank disks besides the system disk. With system-disk it also
     /// takes that much of the system disk, which suits servers with one disk. With nfs and none
     /// there is no MooseFS, and only the system disk is touched.
+    ///
+    /// With ceph, Ceph takes the blank disks. It needs Proxmox VE 9, and suits three or more servers
+    /// with SSDs, 10 Gbit/s and 4 GiB of memory for each disk. MooseFS suits fewer or smaller servers.
     ///
     /// MooseFS keeps two copies. After a node has failed, some data has only one until it is copied
     /// again. To avoid that, append `,copies=3` to disks or system-disk=GIB. That needs three nodes,
     /// half as much disk space again, and twice the network traffic for writes.
     #[arg(long, value_name = "KIND")]
     pub(crate) shared_storage: Option<String>,
+    /// A NAS for backups, ISOs and templates: nfs=HOST:/EXPORT or none [default: none]
+    ///
+    /// With Ceph this is asked for, because such a site has no other place for backups.
+    #[arg(long, value_name = "KIND")]
+    pub(crate) backup_storage: Option<String>,
     /// The package repository of Proxmox VE 9, such as no-subscription or enterprise
     ///
     /// If it is neither given nor asked for, the nodes keep the installer's choice, which needs a
-    /// subscription.
+    /// subscription. With Ceph they get no-subscription.
     #[arg(long, value_name = "NAME")]
     pub(crate) repository: Option<String>,
     /// The time zone of the nodes, such as Asia/Tokyo or UTC [default: Europe/Berlin]

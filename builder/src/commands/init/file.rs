@@ -75,7 +75,13 @@ pub(crate) fn render(
             site = founder.apply_to(&site);
         }
         site = given.system_disk.apply_to(&site);
+        if let Some(release) = given.ceph_release {
+            site = set_in_section(&site, "ceph", "release", release.name());
+        }
         site = given.storage.apply_to(&site);
+        if let Some(export) = &given.backup_storage {
+            site = export.add_to(&site, "backup", &["iso", "vztmpl", "backup"]);
+        }
         for imported in &given.imported {
             site = set_in_section(&site, imported.section, imported.key, &imported.value);
         }
@@ -179,6 +185,8 @@ mod tests {
                 .unwrap(),
             addresses,
             storage: SharedStorage::DataDisks { copies: 2 },
+            ceph_release: None,
+            backup_storage: None,
             ssh_keys: None,
             version: None,
             repository: None,
@@ -209,7 +217,7 @@ mod tests {
             ("system-disk=20,copies=3", 3),
         ] {
             let given = SiteAnswers {
-                storage: SharedStorage::parse(answer).unwrap(),
+                storage: SharedStorage::parse(answer, ProxmoxVersion::Pve3).unwrap(),
                 ..complete()
             };
             let site = cias_site::from_text(&render(&given, None).unwrap().0).unwrap();
@@ -217,7 +225,10 @@ mod tests {
             assert_eq!(site.install.filesystem, "ext4");
         }
         for wrong in ["none,copies=3", "nfs=nas:/a,copies=3", "disks,copies=1"] {
-            assert!(SharedStorage::parse(wrong).is_err(), "{wrong}");
+            assert!(
+                SharedStorage::parse(wrong, ProxmoxVersion::Pve3).is_err(),
+                "{wrong}"
+            );
         }
     }
 

@@ -30,7 +30,7 @@ mod terminal;
 use answers::SiteAnswers;
 pub use args::InitArgs;
 
-use super::check::{NO_GATEWAY_PASSWORD, about_defaults};
+use super::check::{NO_GATEWAY_PASSWORD, about_ceph, about_defaults};
 use crate::formats::iso9660::IsoImage;
 use crate::io::{output, quote, workdir};
 use crate::source::secrets::findings_error;
@@ -115,7 +115,7 @@ fn choose_target(args: &InitArgs) -> Result<(SiteTarget, Option<ProxmoxVersion>)
             text,
             ProxmoxVersion::parse,
         )?)
-    } else if args.from.is_some() {
+    } else if args.from.is_some() || args.shared_storage.as_deref() == Some("ceph") {
         SiteTarget::of_version(ProxmoxVersion::Pve9)
     } else {
         return Ok((SiteTarget::assume("--proxmox-version 9"), None));
@@ -149,7 +149,7 @@ fn check_new_site(path: &Path, target: &SiteTarget) -> Result<Vec<Finding>> {
         Ok(loaded) => loaded,
         Err(findings) => return Ok(findings),
     };
-    for warning in about_defaults(&loaded, target.family) {
+    for warning in [about_defaults(&loaded, target.family), about_ceph(&loaded)].concat() {
         log::warn!("{warning}");
     }
     if !loaded.locations.is_set("site.cluster_name") {

@@ -1,6 +1,6 @@
 //! Where a new site keeps its guests' disks.
 
-use cias_site::values;
+use cias_site::{ProxmoxVersion, values};
 use toml_edit::Value;
 
 use super::questions::InitQuestion;
@@ -12,33 +12,80 @@ pub(crate) const STORAGE_QUESTION: InitQuestion = InitQuestion {
 With shared storage, the guests of a failed server can restart on another one.
   disks             MooseFS on all blank disks besides the system disk
   system-disk=GIB   MooseFS also on that much of the system disk, for servers with one disk
+  ceph              Ceph on all blank disks besides the system disk; Proxmox VE 9 only
   nfs=HOST:/EXPORT  your NAS; only the system disk is touched
-  none              nothing, or your own Ceph; only the system disk is touched
+  none              nothing; only the system disk is touched
+Ceph suits three or more servers with SSDs, 10 Gbit/s and 4 GiB of memory for each disk.
+MooseFS suits fewer or smaller servers, and slower networks.
 MooseFS keeps two copies. After a node has failed, some data has only one until it is copied again.
 To avoid that, answer disks,copies=3. That needs three nodes, half as much disk space again, and
 twice the network traffic for writes.
-Which one? MooseFS cannot be turned on or off later",
+Which one? MooseFS and Ceph cannot be turned on or off later",
     default: Some("disks"),
 };
 
-const VALID_KINDS: &str = "disks, system-disk=GIB, nfs=HOST:/EXPORT or none";
+pub(crate) const BACKUP_QUESTION: InitQuestion = InitQuestion {
+    option: "--backup-storage",
+    prompt: "\
+Backups need a storage outside Ceph. For SMB or a Proxmox Backup Server, answer none, and add it
+to the site file afterwards.
+Where do backups go? nfs=HOST:/EXPORT or none",
+    default: Some("none"),
+};
+
+const VALID_KINDS: &str = "disks, system-disk=GIB, ceph, nfs=HOST:/EXPORT or none";
 
 /// The default of `moosefs.goal`.
 const DEFAULT_COPIES: i64 = 2;
 
-/// The NFS export's name in Proxmox VE.
-const NFS_STORAGE_NAME: &str = "nas";
+pub(crate) struct NfsExport {
+    server: String,
+    export: String,
+}
+
+impl NfsExport {
+    fn parse(source: &str) -> Result<Self, String> {
+        match source.split_once(':') {
+            Some((server, export)) if export.starts_with('/') => Ok(Self {
+                server: values::host_or_label(server)?,
+                export: values::single_line(export)?,
+            }),
+            _ => Err("an export such as nfs=192.168.1.5:/volume1/pve".to_owned()),
+        }
+    }
+
+    /// Parses an answer or the value of `--backup-storage`.
+    pub(crate) fn parse_backup_storage(text: &str) -> Result<Option<Self>, String> {
+        match text.strip_prefix("nfs=") {
+            Some(source) => Self::parse(source).map(Some),
+            None if text == "none" => Ok(None),
+            None => Err("nfs=HOST:/EXPORT or none".to_owned()),
+        }
+    }
+
+    /// Declares the export as the storage `name`, and sends the backups there.
+    pub(crate) fn add_to(&self, site: &str, name: &str, content: &[&str]) -> String {
+        format!(
+            "{}\n[[storage]]\nname = {name:?}\ntype = \"nfs\"\nserver = {}\nexport = {}\n\
+             content = {content:?}\n",
+            set_in_section(site, "backup", "storage", name),
+            Value::from(&self.server),
+            Value::from(&self.export)
+        )
+    }
+}
 
 pub(crate) enum SharedStorage {
     DataDisks { copies: i64 },
     SystemVolume { gib: i64, copies: i64 },
-    Nfs { server: String, export: String },
+    Ceph,
+    Nfs(NfsExport),
     None,
 }
 
 impl SharedStorage {
     /// Parses an answer or the value of `--shared-storage`. The error says what is wanted.
-    pub(crate) fn parse(text: &str) -> Result<Self, String> {
+    pub(crate) fn parse(text: &str, version: ProxmoxVersion) -> Result<Self, String> {
         let is_moosefs = |kind: &str| kind == "disks" || kind.starts_with("system-disk=");
         let (text, copies) = match text.split_once(",copies=") {
             None => (text, DEFAULT_COPIES),
@@ -48,6 +95,11 @@ impl SharedStorage {
         };
         match text.split_once('=') {
             None if text == "disks" => Ok(Self::DataDisks { copies }),
+            None if text == "ceph" && version == ProxmoxVersion::Pve9 => Ok(Self::Ceph),
+            None if text == "ceph" => Err(
+                "another kind, because Ceph needs Proxmox VE 9 (give --iso or --proxmox-version)"
+                    .to_owned(),
+            ),
             None if text == "none" => Ok(Self::None),
             Some(("system-disk", size)) => match size.parse() {
                 Ok(gib) if cias_site::SYSTEM_VOLUME_GIB.contains(&gib) => {
@@ -58,13 +110,7 @@ impl SharedStorage {
                     Err(format!("{min} to {max} GiB, such as system-disk=200"))
                 }
             },
-            Some(("nfs", source)) => match source.split_once(':') {
-                Some((server, export)) if export.starts_with('/') => Ok(Self::Nfs {
-                    server: values::host_or_label(server)?,
-                    export: values::single_line(export)?,
-                }),
-                _ => Err("an export such as nfs=192.168.1.5:/volume1/pve".to_owned()),
-            },
+            Some(("nfs", source)) => NfsExport::parse(source).map(Self::Nfs),
             _ => Err(VALID_KINDS.to_owned()),
         }
     }
@@ -73,8 +119,17 @@ impl SharedStorage {
         matches!(self, Self::DataDisks { .. } | Self::SystemVolume { .. })
     }
 
+    pub(crate) fn is_ceph(&self) -> bool {
+        matches!(self, Self::Ceph)
+    }
+
     pub(crate) fn apply_to(&self, site: &str) -> String {
-        let site = set_in_section(site, "disks", "enable", self.uses_moosefs());
+        let site = set_in_section(
+            site,
+            "disks",
+            "enable",
+            self.uses_moosefs() || self.is_ceph(),
+        );
         let site = set_in_section(&site, "moosefs", "enable", self.uses_moosefs());
         match self {
             Self::None => site,
@@ -83,12 +138,11 @@ impl SharedStorage {
                 let site = set_in_section(&site, "moosefs", "goal", *copies);
                 set_in_section(&site, "disks", "system_volume_gib", *gib)
             }
-            Self::Nfs { server, export } => format!(
-                "{}\n[[storage]]\nname = \"{NFS_STORAGE_NAME}\"\ntype = \"nfs\"\nserver = {}\nexport = {}\n\
-                 content = [\"images\", \"rootdir\", \"iso\", \"vztmpl\", \"backup\"]\n",
-                set_in_section(&site, "backup", "storage", NFS_STORAGE_NAME),
-                Value::from(server),
-                Value::from(export)
+            Self::Ceph => set_in_section(&site, "ceph", "enable", true),
+            Self::Nfs(export) => export.add_to(
+                &site,
+                "nas",
+                &["images", "rootdir", "iso", "vztmpl", "backup"],
             ),
         }
     }

@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use cias_site::ceph::CephRelease;
 use clap::builder::PossibleValuesParser;
 use clap::{Args, Subcommand};
 
@@ -80,6 +81,11 @@ pub struct PackagesInitArgs {
     /// The system that the packages are for
     #[arg(long, value_name = "NAME", default_value = profile::PROFILE_NAMES[0], value_parser = PossibleValuesParser::new(profile::PROFILE_NAMES))]
     pub profile: String,
+    /// Add this release of Ceph, for nodes without Internet access: squid or tentacle
+    ///
+    /// Needs `--profile pve-9`.
+    #[arg(long, value_name = "RELEASE", value_parser = CephRelease::parse)]
+    pub ceph: Option<CephRelease>,
     /// Where the file goes
     #[arg(long, value_name = "FILE", default_value = "packages.toml")]
     pub out: PathBuf,

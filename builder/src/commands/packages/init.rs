@@ -2,14 +2,21 @@
 
 use anyhow::Result;
 use cias_host::files;
+use cias_host::outcome::ErrorClass;
+use cias_site::ceph::{self, CephRelease};
 use cias_site::escape_invisible;
 
 use super::args::PackagesInitArgs;
 use crate::io::{quote, workdir};
 
 pub fn run(args: &PackagesInitArgs) -> Result<()> {
+    let text = match args.ceph {
+        None => render(&args.profile),
+        Some(release) if args.profile == "pve-9" => with_ceph(&render(&args.profile), release),
+        Some(_) => return Err(ErrorClass::Usage.error("--ceph needs `--profile pve-9`")),
+    };
     workdir::require_replaceable(&args.out, args.force, std::iter::empty())?;
-    files::write(&args.out, render(&args.profile), 0o644)?;
+    files::write(&args.out, text, 0o644)?;
     let shown = escape_invisible(&args.out.display().to_string());
     log::info!("wrote {shown}; fill in mirrors and keys");
     log::info!(
@@ -29,6 +36,14 @@ fn render(profile: &str) -> String {
     include_str!("../../../../overlay/templates/packages.toml")
         .replace("@profile@", profile)
         .replace("@sources@", sources)
+}
+
+fn with_ceph(text: &str, release: CephRelease) -> String {
+    let source = include_str!("../../../../overlay/templates/packages-ceph.toml");
+    let packages = format!("packages = {:?}", ceph::PACKAGES);
+    text.trim_end().replace("# packages = []", &packages)
+        + "\n"
+        + &source.replace("@release@", release.name())
 }
 
 #[cfg(test)]

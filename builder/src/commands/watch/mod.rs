@@ -39,6 +39,8 @@ pub struct WatchArgs {
     #[arg(long, conflicts_with = "secrets")]
     no_secrets: bool,
     /// End once the cluster has quorum, and N nodes are online and have finished their setup
+    ///
+    /// In a site with Ceph, three or more also wait for its pool.
     #[arg(long, value_name = "N", group = "end")]
     #[arg(value_parser = RangedU64ValueParser::<usize>::new().range(1..=MAX_NODES as u64))]
     until_nodes: Option<usize>,
@@ -71,6 +73,17 @@ pub(crate) fn run(args: &WatchArgs) -> Result<()> {
             humantime::format_duration(timeout),
             text::line(&view.obstacle())
         ))),
+        Some(wanted) if view.awaits_ceph(&site, wanted) => {
+            Err(ErrorClass::TryLater.error(format!(
+                "Ceph has no pool after {}: {}",
+                humantime::format_duration(timeout),
+                text::line(
+                    view.ceph_notes()
+                        .next()
+                        .map_or("`cias status` on a node says why", String::as_str)
+                )
+            )))
+        }
         Some(wanted) => {
             log::info!("{ready} of {wanted} nodes are ready");
             Ok(())
@@ -115,7 +128,7 @@ fn follow(args: &WatchArgs, site: &Site, timeout: Duration) -> Result<SiteView> 
         }
         Ok(args
             .until_nodes
-            .is_some_and(|wanted| view.ready_nodes >= wanted))
+            .is_some_and(|wanted| view.ready_nodes >= wanted && !view.awaits_ceph(site, wanted)))
     })?;
     Ok(view)
 }

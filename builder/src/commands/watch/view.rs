@@ -1,5 +1,6 @@
 //! What the status page and the announcements together say about a site at one moment. Pure.
 
+use cias_site::{Site, ceph};
 use cias_status_page::snapshot::{Node, NodeState, Snapshot};
 use cias_status_page::terminal::{cluster_lines, node_line};
 use serde::Serialize;
@@ -43,8 +44,22 @@ impl SiteView {
         let cluster = self.status.iter().flat_map(cluster_lines);
         servers
             .chain(cluster)
+            .chain(self.ceph_notes().cloned())
             .chain(self.status_error.clone())
             .collect()
+    }
+
+    /// What Ceph is doing or waiting for. That is no finding, and a note has no id.
+    pub(super) fn ceph_notes(&self) -> impl Iterator<Item = &String> {
+        let promises = self.status.iter().flat_map(|status| &status.promises);
+        let notes = promises.flat_map(|promise| &promise.notes);
+        notes.filter(|note| note.contains("Ceph") || note.contains("OSD"))
+    }
+
+    /// Whether so many `nodes` should have a pool in Ceph, and the page shows none.
+    pub(super) fn awaits_ceph(&self, site: &Site, nodes: usize) -> bool {
+        let has_pool = self.status.as_ref().is_some_and(|it| it.ceph.is_some());
+        site.ceph.enable && nodes >= ceph::MIN_NODES && !has_pool
     }
 
     /// The likeliest reason why too few nodes are ready.

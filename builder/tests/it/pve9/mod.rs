@@ -1,5 +1,6 @@
 //! The commands on an ISO of Proxmox VE 9.
 
+mod ceph;
 mod image;
 mod menu;
 mod refusals;
