@@ -115,7 +115,7 @@ Examples:
     ///
     /// Puts each chunk that has no valid copy together from the good blocks of its damaged copies,
     /// and keeps the originals. Names the byte ranges that are in doubt, and leaves their chunks
-    /// alone unless you accept that. Guests may run. Works on any node. Needs root.
+    /// alone unless you accept that. Guests may run. Only for MooseFS. Works on any node. Needs root.
     #[command(after_long_help = "\
 Exit codes: 0 done or shown; 1 failed, or damage or a difference is left;
 3 a name or a path is wrong; 5 refused; 6 a node, a disk or the mount is missing.
@@ -141,14 +141,15 @@ Examples:
     /// List this node's recovery bundles, or write one to a file
     ///
     /// A bundle has the shared storage's metadata, /etc/pve and the site file, with the secrets
-    /// encrypted. Each data disk and each NAS gets one every hour. Works on any node. Needs root.
-    #[command(after_long_help = after_help(&["cias bundle", "cias bundle /root/site.bundle"]))]
+    /// encrypted. Each data disk and each NAS gets one every hour. With Ceph a bundle has only the
+    /// settings, and goes to the backup storage. Works on any node. Needs root.
+    #[command(after_long_help = after_help(&["cias bundle", "cias bundle /root/site.bundle", "cias bundle /root/site.bundle --unpack /root/lost"]))]
     Bundle(BundleArgs),
     /// Bring the site back after all system disks were lost
     ///
     /// Install all servers from the site's media, then run this on the founder. It brings back the
     /// shared storage, the guests and the gateway from the newest recovery bundles, and reports
-    /// their age. No old chunk is deleted before --accept. Needs root.
+    /// their age. No old chunk is deleted before --accept. Only for MooseFS. Needs root.
     #[command(after_long_help = after_help(&["cias recover --dry-run", "cias recover --from /root/site.bundle", "cias recover --accept"]))]
     Recover(RecoverArgs),
     /// Run a watcher once; the agent does so every few minutes

@@ -10,20 +10,36 @@ use super::OutputArgs;
 use super::operations::{ConfirmArgs, print_report, print_report_or_json};
 use crate::operations::recover::{self, RecoverOptions, bundles};
 use crate::operations::{run_cluster_operation, run_operation};
+use crate::services::moosefs::detect;
+
+const ADVICE_FOR_CEPH: &str = "its monitors are lost with the system disks, so restore the guests \
+    from their backups, or rebuild the monitors from the OSDs by hand; `cias bundle FILE --unpack \
+    DIR` gives you the lost /etc/pve";
 
 #[derive(Debug, Args)]
 pub struct BundleArgs {
-    /// The file to write, which must not exist
+    /// The file to write, which must not exist; with --unpack, the bundle to read
     file: Option<PathBuf>,
+    /// Write the bundle's /etc/pve and site file to this new directory
+    #[arg(long, value_name = "DIR", requires = "file")]
+    unpack: Option<PathBuf>,
+    /// Decrypt the secrets with the key of this site file, as after `cias rotate`
+    #[arg(long, value_name = "SITE_FILE", requires = "unpack")]
+    key_from: Option<PathBuf>,
     #[command(flatten)]
     output: OutputArgs,
 }
 
 impl BundleArgs {
     pub(super) fn run(&self, root: &Sysroot) -> Result<()> {
-        let report = run_operation(root, "cias bundle", |local_node| match &self.file {
-            Some(file) => bundles::export(local_node, file),
-            None => bundles::list(local_node),
+        let report = run_operation(root, "cias bundle", |local_node| {
+            match (&self.file, &self.unpack) {
+                (Some(file), Some(directory)) => {
+                    bundles::unpack(local_node, file, directory, self.key_from.as_deref())
+                }
+                (Some(file), None) => bundles::export(local_node, file),
+                (None, _) => bundles::list(local_node),
+            }
         })?;
         print_report(self.output, &report)
     }
@@ -42,6 +58,7 @@ pub struct RecoverArgs {
 
 impl RecoverArgs {
     pub(super) fn run(&self, root: &Sysroot) -> Result<()> {
+        detect::refuse_with_ceph(root, ADVICE_FOR_CEPH)?;
         let confirmation = self.confirm.confirmation();
         if self.accept {
             let report =

@@ -6,12 +6,13 @@ use clap::{Args, ValueEnum};
 
 use super::print::print;
 use crate::master::rival_chunks::{self, QuarantineStatus};
+use crate::services::moosefs::detect;
 
 /// The end of the command's help.
 pub(super) const AFTER_HELP: &str = "\
 Exit codes: 0 shown, done, or nothing was to decide; 1 a chunk cannot be moved,
-or the chunkserver does not start; 5 a data disk is missing, or another name
-was typed.
+or the chunkserver does not start; 5 a data disk is missing, another name
+was typed, or the site uses Ceph.
 
 Examples:
   cias rival-chunks
@@ -36,6 +37,7 @@ pub enum RivalChunksDecision {
 }
 
 pub(super) fn run(root: &Sysroot, options: &RivalChunksArgs) -> Result<()> {
+    detect::refuse_with_ceph(root, "there is nothing to decide")?;
     let done = match options.decision {
         Some(RivalChunksDecision::SetAside) => rival_chunks::set_aside(root)?,
         Some(RivalChunksDecision::Admit) => rival_chunks::admit(root, std::io::stdin().lock())?,

@@ -19,6 +19,8 @@ pub fn run(
     is_required: bool,
     confirmation: Confirmation,
 ) -> Result<OperationReport> {
+    let advice = "its daemons already authenticate each other";
+    detect::refuse_with_ceph(local_node.root, advice)?;
     let _lock = local_node.lock_operations()?;
     match detect::installed_dialect(local_node.root)? {
         Some(dialect) if dialect.can_authenticate() => {}

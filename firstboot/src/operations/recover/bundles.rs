@@ -1,15 +1,17 @@
-//! `cias bundle`: lists this node's recovery bundles, or writes one to a file.
+//! `cias bundle`: lists this node's recovery bundles, writes one to a file, or unpacks one.
 
 use std::path::Path;
 
 use anyhow::Result;
 use cias_host::clock;
+use cias_host::outcome::ErrorClass;
 
-use super::participant;
+use super::{participant, plan};
 use crate::operations::OperationReport;
 use crate::operations::local_node::{LocalNode, refused};
 use crate::services::moosefs::mount_point::MFS_MOUNT_POINT;
 use crate::services::moosefs::quorum;
+use crate::services::recovery::bundle::Bundle;
 use crate::services::recovery::hold::RECOVERING_MARKER;
 use crate::services::recovery::status;
 use crate::services::recovery::store::{self, FoundBundle};
@@ -29,9 +31,12 @@ pub(crate) fn list(local_node: &LocalNode) -> Result<OperationReport> {
     }
 
     if steps.is_empty() {
-        steps.push(
-            "this node keeps no bundle: it has no data disk, or is not set up yet".to_owned(),
-        );
+        let reason = if local_node.site.ceph.enable {
+            "with Ceph only the Master does, if backup.storage holds files"
+        } else {
+            "it has no data disk, or is not set up yet"
+        };
+        steps.push(format!("this node keeps no bundle: {reason}"));
     }
     if quorum::waits_for_data_disk(root) {
         steps.push("each change is on a data disk before it is confirmed".to_owned());
@@ -71,12 +76,52 @@ pub(crate) fn export(local_node: &LocalNode, file: &Path) -> Result<OperationRep
     }
     store::export(root, &root.path(&shown))?;
 
-    let version = FoundBundle::read(root, &shown)?.version;
-    report.steps.push(format!(
-        "{shown} has the settings, and version {version} of the metadata"
-    ));
+    let FoundBundle {
+        header, version, ..
+    } = FoundBundle::read(root, &shown)?;
+    report.steps.push(if header.has_metadata() {
+        format!("{shown} has the settings, and version {version} of the metadata")
+    } else {
+        format!("{shown} has the settings")
+    });
     report
         .follow_ups
         .push("copy it off this node; only the site's key opens its secrets".to_owned());
     Ok(report)
+}
+
+pub(crate) fn unpack(
+    local_node: &LocalNode,
+    file: &Path,
+    directory: &Path,
+    key_from: Option<&Path>,
+) -> Result<OperationReport> {
+    let root = local_node.root;
+    let file = std::path::absolute(file)?.display().to_string();
+    let directory = std::path::absolute(directory)?.display().to_string();
+    if root.try_exists(&directory)? {
+        return Err(refused(format!("{directory} exists: name a new directory")));
+    }
+
+    let bytes = store::read_bytes(root, &file)?;
+    let bundle = Bundle::parse(&bytes)
+        .map_err(|error| ErrorClass::BadInput.error(format!("{file}: {error:#}")))?;
+    let keys = plan::site_keys(local_node, key_from)?;
+    let Some(settings) = bundle.settings.open(&keys)? else {
+        return Err(refused(format!(
+            "{file} is of another site: name that site's file with --key-from"
+        )));
+    };
+    settings.unpack(root, &directory)?;
+
+    let time = humantime::format_rfc3339_seconds(clock::from_unix(bundle.header.settings_at));
+    let follow_up = if settings.has_secrets {
+        "delete the directory when you are done, because it holds secrets"
+    } else {
+        "the secrets are missing because of `cias rotate`: name the site file of that time with --key-from"
+    };
+    Ok(OperationReport {
+        steps: vec![format!("{directory} has the settings as of {time}")],
+        follow_ups: vec![follow_up.to_owned()],
+    })
 }

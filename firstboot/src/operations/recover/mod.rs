@@ -35,7 +35,7 @@ use crate::services::moosefs::dialect::Dialect;
 use crate::services::moosefs::{auth, creation, detect};
 use crate::services::recovery::bundle::Bundle;
 use crate::services::recovery::hold::RECOVERING_MARKER;
-use crate::services::recovery::settings::RecoveryRecord;
+use crate::services::recovery::settings::{RecoveryRecord, SiteSettings};
 use crate::state::journal;
 
 const RECOVERY_JOURNAL: &str = "/var/lib/cias/recovery.json";
@@ -228,23 +228,12 @@ fn on_nodes(
 fn save_for_reference(local_node: &LocalNode, plan: &mut RecoveryPlan) -> Result<()> {
     let root = local_node.root;
     let directory = database::create_backup_dir(root, "recovery")?;
-    let save = |side: &str, absolute: &str, text: &str| {
-        let path = root.path(&format!("{directory}/{side}{absolute}"));
-        files::create_dir(path.parent().unwrap_or(&path), 0o700)?;
-        files::write(&path, files::encode_lossless(text), 0o600)
+    plan.settings.unpack(root, &format!("{directory}/lost"))?;
+    let new = SiteSettings {
+        etc_pve: take_snapshot(local_node)?,
+        ..SiteSettings::default()
     };
-
-    for (side, snapshot) in [
-        ("lost", &plan.settings.etc_pve),
-        ("new", &take_snapshot(local_node)?),
-    ] {
-        for (path, file) in &snapshot.0 {
-            save(side, &pmxcfs::path(path), &file.text)?;
-        }
-    }
-    for (path, text) in &plan.settings.node_files {
-        save("lost", path, text)?;
-    }
+    new.unpack(root, &format!("{directory}/new"))?;
 
     let report = &mut plan.report.text;
     report

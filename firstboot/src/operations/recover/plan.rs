@@ -116,7 +116,7 @@ pub(super) fn make(
     let chosen = choose::choose_bundles(&surveys, given)
         .map_err(|why| refused([&doubts[..], &[why]].concat().join("; ")))?;
 
-    let keys = site_keys(local_node, options)?;
+    let keys = site_keys(local_node, options.key_from.as_deref())?;
     let settings = open_settings(&fetch(local_node, chosen.settings)?, chosen.settings, &keys)?;
     require_secrets(&settings, options)?;
     let bytes = fetch(local_node, chosen.metadata)?;
@@ -225,11 +225,18 @@ fn find_successors(
 }
 
 fn read_given(local_node: &LocalNode, path: &Path) -> Result<FoundBundle> {
-    FoundBundle::read(
+    let bundle = FoundBundle::read(
         local_node.root,
         &std::path::absolute(path)?.to_string_lossy(),
     )
-    .map_err(|error| ErrorClass::BadInput.error(format!("--from: {error:#}")))
+    .map_err(|error| ErrorClass::BadInput.error(format!("--from: {error:#}")))?;
+    if !bundle.header.has_metadata() {
+        return Err(refused(format!(
+            "{} is of a site without MooseFS: `cias bundle FILE --unpack DIR` gives you its settings",
+            bundle.path
+        )));
+    }
+    Ok(bundle)
 }
 
 /// Refuses a cluster in which somebody has begun to work.
@@ -252,10 +259,10 @@ fn fetch(local_node: &LocalNode, source: BundleSource) -> Result<Vec<u8>> {
     Ok(BASE64.decode(encoded)?)
 }
 
-fn site_keys(local_node: &LocalNode, options: &RecoverOptions) -> Result<Vec<String>> {
+pub(super) fn site_keys(local_node: &LocalNode, key_from: Option<&Path>) -> Result<Vec<String>> {
     let secrets = &local_node.site.secrets;
     let mut keys = vec![secrets.key.clone(), secrets.data_disk_key().to_owned()];
-    if let Some(path) = &options.key_from {
+    if let Some(path) = key_from {
         keys.push(cias_site::load_on_node(path)?.site.secrets.key);
     }
     Ok(keys)

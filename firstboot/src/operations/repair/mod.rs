@@ -119,6 +119,8 @@ fn all_missing_chunks(local_node: &LocalNode, nodes: &StorageNodes) -> Result<Ve
 }
 
 fn require_moosefs(local_node: &LocalNode) -> Result<()> {
+    let advice = "`ceph health detail` names damaged placement groups";
+    detect::refuse_with_ceph(local_node.root, advice)?;
     let Some(dialect) = detect::installed_dialect(local_node.root)? else {
         return Err(refused("this node has no MooseFS"));
     };

@@ -89,6 +89,16 @@ pub(crate) fn is_turned_off_in(root: &Sysroot, site: &Site) -> bool {
     metadata::metadata_files(names.iter().map(String::as_str)).is_empty()
 }
 
+/// Refuses a command in a site that has Ceph instead of `MooseFS`.
+pub(crate) fn refuse_with_ceph(root: &Sysroot, advice: &str) -> Result<()> {
+    if installed::load(root).is_ok_and(|site| site.ceph.enable && is_turned_off_in(root, &site)) {
+        return Err(ErrorClass::Refused.error(format!(
+            "this command is only for MooseFS, and this site uses Ceph: {advice}"
+        )));
+    }
+    Ok(())
+}
+
 fn dialect_in_dpkg_status(status: &str) -> Result<Option<&'static dyn Dialect>> {
     let installed: Vec<DpkgPackage> = parse_status(status)
         .filter(DpkgPackage::has_files)

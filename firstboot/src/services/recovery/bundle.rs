@@ -2,7 +2,7 @@
 //!
 //! A bundle has a line with its header, a line with the sealed settings, `MooseFS`'s metadata file,
 //! and the SHA-256 of those three. The change log follows, up to the first zero or the end, so that
-//! changes can be added in place.
+//! changes can be added in place. The bundle of a site without `MooseFS` has no metadata or log.
 
 use std::fs::File;
 use std::io::{Read, Seek, Write};
@@ -50,6 +50,32 @@ pub(crate) struct BundleHeader {
     pub(crate) term: u64,
     pub(crate) metadata_version: u64,
     pub(crate) metadata_bytes: u64,
+}
+
+impl BundleHeader {
+    fn without_metadata(node: &str, settings: &SiteSettings) -> Result<Self> {
+        Ok(Self {
+            cluster: settings.cluster_id()?,
+            recoveries: settings.recovery_record()?.ancestors.len(),
+            node: node.to_owned(),
+            written_at: clock::unix_now(),
+            settings_at: settings.etc_pve.last_modified().unsigned_abs(),
+            ..Self::default()
+        })
+    }
+
+    pub(crate) fn has_metadata(&self) -> bool {
+        self.metadata_bytes > 0
+    }
+
+    /// The line of this header, and that of the sealed settings.
+    fn to_lines(&self, site: &Site, settings: &SiteSettings) -> Result<String> {
+        Ok(format!(
+            "{}\n{}\n",
+            serde_json::to_string(self)?,
+            serde_json::to_string(&SealedSettings::new(site, settings)?)?
+        ))
+    }
 }
 
 /// A bundle whose checksum is right.
@@ -147,21 +173,13 @@ impl BundleWriter {
         ensure!(settled_term(root)? == term, REPLACED);
 
         let header = BundleHeader {
-            cluster: settings.cluster_id()?,
-            recoveries: settings.recovery_record()?.ancestors.len(),
-            node: node.to_owned(),
-            written_at: clock::unix_now(),
-            settings_at: settings.etc_pve.last_modified().unsigned_abs(),
             file_system: file_system_id(&base.file)?,
             term,
             metadata_version: base.version,
             metadata_bytes: base.file.metadata()?.len(),
+            ..BundleHeader::without_metadata(node, settings)?
         };
-        let lines = format!(
-            "{}\n{}\n",
-            serde_json::to_string(&header)?,
-            serde_json::to_string(&SealedSettings::new(site, settings)?)?
-        );
+        let lines = header.to_lines(site, settings)?;
 
         let mut hasher = Sha256::new();
         let start = || SIGNATURE.chain(lines.as_bytes());
@@ -185,6 +203,30 @@ impl BundleWriter {
             index,
             header,
             next_version: changes.next_version,
+        })
+    }
+
+    /// Atomically replaces `path` with a bundle that has only the settings.
+    pub(super) fn create_without_metadata(
+        site: &Site,
+        node: &str,
+        settings: &SiteSettings,
+        path: &Path,
+    ) -> Result<Self> {
+        let header = BundleHeader::without_metadata(node, settings)?;
+        let mut bytes = [SIGNATURE, header.to_lines(site, settings)?.as_bytes()].concat();
+        bytes.extend(Sha256::digest(&bytes));
+        files::write(path, bytes, 0o600)?;
+
+        let written = std::fs::metadata(path)?;
+        Ok(Self {
+            path: path.to_owned(),
+            inode: written.ino(),
+            log: written.len()..written.len(),
+            max_log_bytes: 0,
+            index: LogIndex::default(),
+            header,
+            next_version: 0,
         })
     }
 

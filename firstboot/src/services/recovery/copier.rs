@@ -13,6 +13,7 @@ use cias_host::{clock, mounts, parallel, wait};
 use cias_platform::cluster::snapshot::PmxcfsSnapshot;
 use cias_platform::guests::volume::NAS_MOUNT_DIR;
 use cias_platform::{pmxcfs, storage};
+use cias_site::installed;
 
 use super::bundle::{self, BundleWriter};
 use super::confirm::Confirmer;
@@ -84,7 +85,11 @@ fn has_something_to_copy(root: &Sysroot) -> bool {
     !root.exists(RECOVERING_MARKER)
         && pause::ensure_not_paused(root).is_ok()
         && PmxcfsSnapshot::saved_at(root).is_some()
-        && (history::base_size(root) > 0 || history::is_unfinished(root))
+        && (history::base_size(root) > 0 || history::is_unfinished(root) || has_ceph(root))
+}
+
+fn has_ceph(root: &Sysroot) -> bool {
+    installed::load(root).is_ok_and(|site| site.ceph.enable)
 }
 
 /// A disk that is missing or read-only has a finding of its own.
@@ -171,6 +176,10 @@ impl Copier {
         {
             let storages = settings.text_of(pmxcfs::STORAGE_CFG).unwrap_or_default();
             self.nas_points = nas_mount_points(storages, &journal::read_identity(root)?.name);
+            if let Some(storage) = store::ceph_backup_storage(root, &settings) {
+                self.nas_points
+                    .extend(storage.directory().map(str::to_owned));
+            }
             self.fingerprint = settings.fingerprint();
             self.settings_saved_at = saved_at;
         }

@@ -130,6 +130,27 @@ impl SiteSettings {
         })
     }
 
+    /// Writes each file below `directory`, where only root can read it.
+    pub(crate) fn unpack(&self, root: &Sysroot, directory: &str) -> Result<()> {
+        let save = |absolute: &str, text: &str| {
+            ensure!(
+                absolute.starts_with('/') && !absolute.contains("/../"),
+                "the bundle has the invalid path {absolute:?}"
+            );
+            let path = root.path(&format!("{directory}{absolute}"));
+            files::create_dir(path.parent().unwrap_or(&path), 0o700)?;
+            files::write(&path, files::encode_lossless(text), 0o600)
+        };
+
+        for (path, file) in &self.etc_pve.0 {
+            save(&pmxcfs::path(path), &file.text)?;
+        }
+        for (path, text) in &self.node_files {
+            save(path, text)?;
+        }
+        Ok(())
+    }
+
     /// The text of the file at this absolute path in `/etc/pve`.
     pub(crate) fn text_of(&self, absolute: &str) -> Option<&str> {
         let relative = absolute.strip_prefix(&pmxcfs::path(""))?;
@@ -203,7 +224,7 @@ fn is_secret(path: &str) -> bool {
 
     // user.cfg may have the keys of second factors.
     path.split('/').any(|part| part == "priv")
-        || path.rsplit('.').next() == Some("key")
+        || matches!(path.rsplit('.').next(), Some("key" | "keyring"))
         || path == "user.cfg"
 }
 

@@ -8,12 +8,15 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use cias_host::system::Sysroot;
 use cias_host::{files, hex, mounts, wait};
+use cias_platform::pmxcfs;
+use cias_platform::storage::{self, Storage};
 use cias_site::installed;
 use nix::fcntl::Flock;
 use serde::{Deserialize, Serialize};
 
 use super::bundle::{Bundle, BundleHeader, BundleWriter};
 use super::settings::SiteSettings;
+use crate::services::moosefs::detect;
 use crate::state::{journal, runtime};
 
 pub(super) const RECOVERY_DIR: &str = "cias-recovery";
@@ -105,10 +108,35 @@ pub(super) fn lock(root: &Sysroot, point: &str) -> Result<Flock<File>> {
     files::lock_blocking(&directory.join(format!("bundle{}.lock", point.replace('/', "-"))))
 }
 
+/// The storage that `backup.storage` names, if the site has Ceph and that storage is enabled and
+/// outside it.
+pub(super) fn ceph_backup_storage(root: &Sysroot, settings: &SiteSettings) -> Option<Storage> {
+    let site = installed::load(root).ok().filter(|site| site.ceph.enable)?;
+    let mut storages = storage::parse_storage_cfg(settings.text_of(pmxcfs::STORAGE_CFG)?);
+    let storage = storages.remove(&site.backup.storage?)?;
+    let node = journal::read_identity(root).ok()?.name;
+    let is_in_ceph = storage.kind == "cephfs" && !storage.properties.contains_key("monhost");
+    (storage.is_usable_on(&node) && !is_in_ceph).then_some(storage)
+}
+
+/// A storage that is a plain directory may lie anywhere but in the root file system, where a bundle
+/// would be lost with its node.
+fn is_mounted(root: &Sysroot, point: &str, settings: &SiteSettings) -> bool {
+    let is_plain_directory = ceph_backup_storage(root, settings).is_some_and(|storage| {
+        storage.directory() == Some(point) && matches!(storage.kind.as_str(), "dir" | "btrfs")
+    });
+    mounts::all(root).iter().any(|mount| {
+        let is_above = mount.point != "/" && Path::new(point).starts_with(&mount.point);
+        mount.point == point || (is_plain_directory && is_above)
+    })
+}
+
 /// Writes a new bundle to the file system at `point`. The caller holds the [`lock`].
 pub(super) fn write(root: &Sysroot, point: &str, settings: &SiteSettings) -> Result<BundleWriter> {
-    let is_mounted = mounts::all(root).iter().any(|mount| mount.point == point);
-    ensure!(is_mounted, "it is not mounted");
+    ensure!(
+        is_mounted(root, point, settings),
+        "it is not mounted, so the bundle would lie on the system disk"
+    );
 
     let parent = root.path(point).join(RECOVERY_DIR);
     let directory = parent.join(settings.cluster_id()?);
@@ -140,5 +168,8 @@ fn write_file(root: &Sysroot, settings: &SiteSettings, path: &Path) -> Result<Bu
     // The key is read after the settings, so new secrets are never encrypted with an old key.
     let site = installed::load(root)?;
     let node = journal::read_identity(root)?.name;
+    if detect::is_turned_off_in(root, &site) {
+        return BundleWriter::create_without_metadata(&site, &node, settings, path);
+    }
     BundleWriter::create(root, &site, &node, settings, path)
 }

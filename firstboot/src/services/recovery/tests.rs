@@ -144,6 +144,7 @@ fn media_from_before_a_rotation_open_the_guests_but_no_secret() {
         ("nodes/a/qemu-server/101.conf", "a guest"),
         ("nodes/a/pve-ssl.key", "top secret"),
         ("priv/shadow.cfg", "top secret"),
+        ("ceph/ceph.client.crash.keyring", "top secret"),
         ("priv/cias/gateway/key", "top secret"),
         ("priv/cias/gateway-machine/host_key", "top secret"),
         ("user.cfg", "top secret"),
@@ -154,7 +155,7 @@ fn media_from_before_a_rotation_open_the_guests_but_no_secret() {
     let sealed = SealedSettings::new(&site, &settings).unwrap();
 
     for (keys, guests, secrets) in [
-        (vec![first_key.clone(), site.secrets.key], 1, 6),
+        (vec![first_key.clone(), site.secrets.key], 1, 7),
         (vec![first_key], 1, 0),
         (vec!["7c".repeat(32)], 0, 0),
     ] {
