@@ -4,6 +4,7 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
+use cias_host::outcome::ErrorClass;
 use cias_host::system::System;
 use cias_host::wait::Wait;
 use cias_platform::ceph::{self, CephConf, CephDaemons, CephStatus, OsdMap, forming};
@@ -144,7 +145,7 @@ impl<'a> Pass<'a> {
                     "`pveceph install` has left Ceph incomplete: `dpkg --audit` shows why"
                 );
             }
-            Some(Task::SetSeat(seat)) => self.change_seat(view, seat)?,
+            Some(Task::SetSeat(seat)) => return self.change_seat(view, seat),
             Some(Task::CreateMonitor) => {
                 self.create_monitor(view).context("making Ceph's monitor")?;
             }
@@ -157,7 +158,7 @@ impl<'a> Pass<'a> {
         Ok(PassResult::Advanced)
     }
 
-    fn change_seat(&self, view: &SetupView, seat: Seat) -> Result<()> {
+    fn change_seat(&self, view: &SetupView, seat: Seat) -> Result<PassResult> {
         // A node that cannot reach Ceph must not keep the seat from one that can.
         if seat == Seat::Begun && view.has_monitors {
             ceph::monitors(self.system).context(
@@ -165,13 +166,21 @@ impl<'a> Pass<'a> {
                  reinstall the last one, because Ceph can be recovered from it",
             )?;
         }
-        record::with_lock(&self.system.root, || {
+        let changed = record::with_lock(&self.system.root, || {
             // Another node may have been quicker.
             if self.read_view()?.monitor_task() == Some(Task::SetSeat(seat)) {
                 self.set_seat(seat)?;
             }
             Ok(())
-        })
+        });
+        match changed {
+            Err(error) if ErrorClass::of(&error) == ErrorClass::TryLater => {
+                Ok(PassResult::Waiting(
+                    "Ceph waits for the nodes to agree on the next monitor".to_owned(),
+                ))
+            }
+            other => other.map(|()| PassResult::Advanced),
+        }
     }
 
     fn set_seat(&self, seat: Seat) -> Result<()> {

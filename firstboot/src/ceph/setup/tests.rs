@@ -402,7 +402,7 @@ impl Runner for Server<'_> {
                 world.require_quorum()?;
                 output.stdout = self.ceph(world, words).to_string();
             }
-            ["sync" | "systemd-run", ..] => {}
+            ["chown" | "sync" | "systemd-run", ..] => {}
             _ => panic!("{line}"),
         }
         world.step()?;

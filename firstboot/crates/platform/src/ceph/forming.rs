@@ -169,6 +169,11 @@ pub fn create_monitor(system: &System, name: &str, address: Ipv4Addr) -> Result<
 
 /// `pveceph` enables a monitor last, when the quorum already depends on it.
 pub fn start_monitor(system: &System, name: &str) -> Result<()> {
+    // The store is synced, but a power cut may have undone the change of its owner. This fails for a
+    // file that a running monitor has just deleted, which is harmless.
+    let chown = Command::new("chown").args(["-R", "ceph:ceph", &daemon_dir("mon", name)]);
+    system.runner.output(&chown)?;
+
     let unit = format!("ceph-mon@{name}");
     init::enable(system, &unit)?;
     control(system, &unit, ServiceAction::Start)

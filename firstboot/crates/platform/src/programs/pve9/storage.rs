@@ -39,6 +39,14 @@ pub(super) const ROWS: &[ProgramSpec] = &[
         source: "ceph-volume(8); MGR PVE/Ceph/Tools.pm, read",
     },
     ProgramSpec {
+        program: "chown",
+        package: "coreutils",
+        version: "9.7",
+        options: &["-R"],
+        values: &[],
+        source: "chown(1)",
+    },
+    ProgramSpec {
         program: "pveceph",
         package: "pve-manager",
         version: "9.2",
