@@ -21,6 +21,8 @@ pub mod status; // `cias status`, the login banner and the status page.
 
 pub mod master; // The election daemon, the failover manager, and the moves of guests.
 
+mod ceph; // Setting Ceph up, its health, and taking OSDs and nodes out of it.
+
 pub mod services; // Data disks, keepalived, MooseFS, storages, backups and the gateway VM.
 
 pub mod cluster; // Creating and joining the Proxmox VE cluster.
