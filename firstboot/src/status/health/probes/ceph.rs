@@ -66,6 +66,11 @@ impl Check for CephHealth {
             return Ok(None);
         }
 
+        // At the collector's low priority, `ceph` misses its deadline on a busy node. This raises
+        // only the priority of this thread and its children.
+        if let Err(error) = rustix::process::setpriority_process(None, 0) {
+            log::debug!("Ceph is asked at a low priority: {error}");
+        }
         match self.ask(system, node) {
             Ok(result) => {
                 *last_result() = result;
