@@ -115,7 +115,7 @@ Examples:
     ///
     /// Puts each chunk that has no valid copy together from the good blocks of its damaged copies,
     /// and keeps the originals. Names the byte ranges that are in doubt, and leaves their chunks
-    /// alone unless you accept that. Guests may run. Only for MooseFS. Works on any node. Needs root.
+    /// alone unless you accept that. Guests may run. Not for Ceph. Works on any node. Needs root.
     #[command(after_long_help = "\
 Exit codes: 0 done or shown; 1 failed, or damage or a difference is left;
 3 a name or a path is wrong; 5 refused; 6 a node, a disk or the mount is missing.
@@ -149,7 +149,7 @@ Examples:
     ///
     /// Install all servers from the site's media, then run this on the founder. It brings back the
     /// shared storage, the guests and the gateway from the newest recovery bundles, and reports
-    /// their age. No old chunk is deleted before --accept. Only for MooseFS. Needs root.
+    /// their age. No old chunk is deleted before --accept. Not for Ceph. Needs root.
     #[command(after_long_help = after_help(&["cias recover --dry-run", "cias recover --from /root/site.bundle", "cias recover --accept"]))]
     Recover(RecoverArgs),
     /// Run a watcher once; the agent does so every few minutes

@@ -122,8 +122,12 @@ fn the_master_writes_a_bundle_to_a_backup_directory_once_that_is_mounted() {
 fn a_running_site_changes_the_release_but_neither_moves_ceph_nor_turns_it_off() {
     let node = ceph_master();
     std::fs::create_dir_all(node.path("sys/block")).unwrap();
-    node.put("proc/self/mountinfo", "1 0 8:1 / / rw - ext4 /dev/sda1 rw\n");
+    node.put(
+        "proc/self/mountinfo",
+        "1 0 8:1 / / rw - ext4 /dev/sda1 rw\n",
+    );
     node.put("etc/fstab", "");
+    node.put("etc/pve/.vmlist", r#"{"ids": {}}"#);
     let site = node.read("etc/cias/site.toml");
     let network = "enable = true\n[[networks]]\nname = 'a'\nvlan = 5\nsubnet = '172.16.0.0/16'\n\
                    carries = ['ceph']";
