@@ -30,6 +30,7 @@ const INSTALL_FLAG: &str = "/run/pve-ceph-install-flag";
 const APT_SOURCES: &str = "/etc/apt/sources.list.d/ceph.sources";
 
 const ADMIN_KEYRING: &str = "/etc/pve/priv/ceph.client.admin.keyring";
+const BOOTSTRAP_KEYRING: &str = "/var/lib/ceph/bootstrap-osd/ceph.keyring";
 const MONITOR_KEYRING: &str = "/etc/pve/priv/ceph.mon.keyring";
 
 /// The daemons and `ceph-volume` find their configuration through this link.
@@ -185,10 +186,20 @@ pub fn refuse_insecure_clients(system: &System) -> Result<()> {
     run(system, &["config", "set", "mon", option, "false"])
 }
 
+/// Whether a power cut has left this keyring without its contents.
+fn lacks_key(root: &Sysroot, keyring: &str) -> bool {
+    let text = root.read_trimmed(keyring).unwrap_or_default();
+    root.exists(keyring) && !text.contains("key")
+}
+
 /// Makes a manager, unless one runs. Its directory holds only a copy of its key.
 pub fn ensure_manager(system: &System, name: &str) -> Result<()> {
     let unit = format!("ceph-mgr@{name}");
     let is_active = Command::new("systemctl").args(["is-active", &unit]);
+    let keyring = format!("{}/keyring", daemon_dir("mgr", name));
+    if lacks_key(&system.root, &keyring) {
+        control(system, &unit, ServiceAction::Stop)?;
+    }
     if system.runner.output(&is_active)?.code == 0 {
         return Ok(());
     }
@@ -243,6 +254,10 @@ impl OsdVolume {
 
 /// **Overwrites** the disk, even where Proxmox's own check of it has failed.
 pub fn create_osd(system: &System, disk: &Path) -> Result<()> {
+    // `pveceph` fetches this key only if the file is missing.
+    if lacks_key(&system.root, BOOTSTRAP_KEYRING) {
+        files::remove(&system.root.path(BOOTSTRAP_KEYRING))?;
+    }
     // The OSD may get the id of a dead one.
     forget_failures(system, "ceph-osd@*")?;
     system
