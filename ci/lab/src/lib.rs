@@ -15,6 +15,8 @@ pub mod power_cuts; // seeded power cuts of a rack, under guests that write
 
 pub mod soak; // failovers under load, on a rack
 
+mod ceph; // the servers of a site with Ceph
+
 mod in_use; // a rack with large images, slow hardware and busy guests
 
 pub mod rack; // whole servers in containers

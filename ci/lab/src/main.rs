@@ -72,6 +72,9 @@ enum Command {
         /// Run on Proxmox VE 9
         #[arg(long)]
         pve9: bool,
+        /// Use Ceph as the shared storage
+        #[arg(long, requires = "pve9")]
+        ceph: bool,
         #[command(flatten)]
         program_args: ProgramArgs,
     },
@@ -220,9 +223,13 @@ fn run(cli: Cli) -> Result<()> {
         Command::Run { pve9, program_args } => {
             lab::demo::run_tour(&factory(program_args)?.rack_lab(pve9, MAX_SLOWDOWN)?)
         }
-        Command::Cluster { pve9, program_args } => {
+        Command::Cluster {
+            pve9,
+            ceph,
+            program_args,
+        } => {
             let lab = factory(program_args)?.rack_lab(pve9, MAX_SLOWDOWN)?;
-            lab::demo::run_cluster(&lab, &cli.work)
+            lab::demo::run_cluster(&lab, &cli.work, ceph)
         }
         Command::Control(request) => lab::demo::send_request(&cli.work, &request),
         Command::Test { names, .. } if names == ["list"] => {

@@ -24,6 +24,7 @@ pub(super) const AFTER_CORE: &[&str] = &[
     "models",
     "package",
     "documents",
+    "python",
     "old-target",
 ];
 
@@ -44,6 +45,10 @@ pub(super) const RELEASE_JOBS: &[&str] = &[
     "pve9-install-bios",
     "power-cut-disks",
     "power-cut-identity",
+    // These have not yet passed in one piece.
+    "ceph-faults",
+    "ceph-life",
+    "ceph-volume",
 ];
 
 /// The node's program as it is released.
@@ -56,6 +61,9 @@ const FAILPOINT_PROGRAM: &str = "target/lab/failpoints/cias-firstboot";
 const IGNORED_TESTS: &str =
     "cargo test --locked --workspace --all-features -q --test it -- --ignored";
 
+const PYTHON_CHECKS: &str =
+    "cd ci/lab/standins/ceph && pyflakes3 . && mypy --strict --cache-dir /dev/null .";
+
 /// The size and the seconds of a scenario.
 fn scenario_cost(name: &str) -> (JobSize, u32) {
     match name {
@@ -67,6 +75,9 @@ fn scenario_cost(name: &str) -> (JobSize, u32) {
         "pve9-install" | "pve9-install-bios" | "pve9-pxe" => (OneProcessor, 600),
         "pxe" | "tagged-lan" => (WholeMachine, 350),
         "system-volume" | "pve9-system-volume" => (OneProcessor, 450),
+        "ceph-faults" | "ceph-repairs" => (OneProcessor, 900),
+        "ceph-life" => (OneProcessor, 1200),
+        "ceph-volume" => (WholeMachine, 900),
         "gateway-crash" => (WholeMachine, 300),
         "manual-setup" | "tool" => (WholeMachine, 640),
         "gateway" | "late-joiner" => (WholeMachine, 520),
@@ -209,6 +220,7 @@ fn check_jobs() -> Vec<CiJob> {
         job("simulated-founders", OneProcessor, 150, founders),
         job("models", OneProcessor, 120, "ci/model/check".into()),
         job("documents", OneProcessor, 10, documents),
+        job("python", OneProcessor, 10, PYTHON_CHECKS.into()),
         job("old-target", WholeMachine, 300, "ci/old-target".into()),
         job("demo", WholeMachine, 600, "ci/demo".into()),
         job("demo@9", WholeMachine, 600, "ci/demo --pve9".into()),

@@ -12,10 +12,9 @@ use super::control::{ControlSocket, DemoReply, DemoRequest};
 use super::relay;
 use crate::context::Lab;
 use crate::harness::saved_clusters::NODE_ADDRESSES;
-use crate::harness::service_cluster::VIP;
 use crate::net::LabNetwork;
 use crate::rack::{self, NODE_NAMES, Rack, STATUS_PAGE_PORT};
-use crate::{cache, site};
+use crate::{cache, ceph, site};
 
 const NAME: &str = "demo-cluster";
 
@@ -32,21 +31,31 @@ Ctrl-C stops the cluster, and removes its disks.";
 
 /// Builds an ISO, starts three nodes from it, and serves requests until Ctrl-C. `work` is the
 /// directory of the control socket.
-pub fn run_cluster(lab: &Lab, work: &Path) -> Result<()> {
+pub fn run_cluster(lab: &Lab, work: &Path, uses_ceph: bool) -> Result<()> {
     let control = ControlSocket::bind(work)?;
     let directory = lab.directory.join("demo-cluster-iso");
-    let site = build_disks(lab, &directory)?;
+    let (site, nodes) = if uses_ceph {
+        (
+            ceph::build_disks(lab, &directory, "none")?,
+            ceph::NODE_ADDRESSES.as_slice(),
+        )
+    } else {
+        (build_disks(lab, &directory)?, NODE_ADDRESSES.as_slice())
+    };
 
     let interrupt = Interrupt::install()?;
     let net = LabNetwork::new()?;
     let mut rack = Rack::with_site(lab, &net, NAME, directory.clone(), site)?;
+    if uses_ceph {
+        rack.change_lab_address("add", ceph::ROUTER)?;
+    }
     for _ in NODE_ADDRESSES {
         rack.add_server()?.power_on()?;
     }
 
-    let page = relay::start(&net, status_page_addresses()?)?;
+    let page = relay::start(&net, status_page_addresses(rack.vip(), nodes)?)?;
     println!(
-        "\nThree servers are forming a cluster, which takes a minute or two. Watch them at\n\n  \
+        "\nThree servers are forming a cluster, which takes a few minutes. Watch them at\n\n  \
          http://{page}/\n\n{INSTRUCTIONS}"
     );
 
@@ -84,9 +93,9 @@ fn build_disks(lab: &Lab, directory: &Path) -> Result<DocumentMut> {
 }
 
 /// The VIP, and then the nodes, which answer while there is no Master.
-fn status_page_addresses() -> Result<Vec<SocketAddr>> {
+fn status_page_addresses(vip: &str, nodes: &[&str]) -> Result<Vec<SocketAddr>> {
     let mut addresses = Vec::new();
-    for address in [VIP].into_iter().chain(NODE_ADDRESSES) {
+    for address in [vip].iter().chain(nodes) {
         addresses.push(SocketAddr::new(address.parse()?, STATUS_PAGE_PORT));
     }
     Ok(addresses)

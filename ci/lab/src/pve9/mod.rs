@@ -13,9 +13,16 @@ mod locales;
 pub(crate) mod packages;
 mod system;
 
+use std::path::PathBuf;
+
 use anyhow::Result;
 
 use crate::base::{BaseImage, BaseOptions, BuildWorkspace, ImageVariant};
+
+/// The unpacked base system. The kernel and its modules lie beside it.
+pub(crate) fn base_system(options: &BaseOptions) -> Result<PathBuf> {
+    Ok(system::ensure(&BuildWorkspace::below(&options.work)?)?.root())
+}
 
 /// Makes the image, unless it is there already.
 pub fn ensure(options: &BaseOptions) -> Result<BaseImage> {

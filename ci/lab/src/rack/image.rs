@@ -62,8 +62,13 @@ pub fn ensure(lab: &Lab) -> Result<PathBuf> {
 /// Makes the disks `system` and `data` in `directory` from the remastered image `iso`, and copies
 /// our package there.
 pub(crate) fn install(lab: &Lab, iso: &Path, directory: &Path) -> Result<()> {
+    unpack_base_system(&IsoImage::open(iso)?, &directory.join("root"))?;
+    install_unpacked(lab, directory)
+}
+
+/// Like [`install`], from an image that has been unpacked to `root` in `directory`.
+pub(crate) fn install_unpacked(lab: &Lab, directory: &Path) -> Result<()> {
     let root = directory.join("root");
-    unpack_base_system(&IsoImage::open(iso)?, &root)?;
     write_file(&root, "/usr/sbin/watchdog", 0o755, WATCHDOG_SCRIPT)?;
     if let Some(archive) = &lab.real_programs {
         std::fs::copy(archive, root.join("tmp/proxmox.tar"))?;

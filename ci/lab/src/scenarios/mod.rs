@@ -5,6 +5,7 @@ mod boot_check;
 mod boot_menu;
 mod builder_install;
 mod busy_disks;
+mod ceph;
 mod failover;
 mod formation;
 mod founder_reinstalled;
@@ -39,7 +40,10 @@ use crate::context::Scenario;
 
 /// All scenarios.
 pub fn all() -> impl Iterator<Item = &'static Scenario> {
-    let in_containers = formation::ALL.iter().chain(operations::ALL);
+    let in_containers = formation::ALL
+        .iter()
+        .chain(operations::ALL)
+        .chain(ceph::ALL);
     QEMU_SCENARIOS.iter().chain(in_containers).chain([
         &pve9_contract::SCENARIO,
         &founder_reinstalled::SCENARIO,
@@ -97,6 +101,7 @@ const ON_BOTH_PLATFORMS: &[&str] = &[
     "status-page",
     "health",
     "alerts",
+    "alerts-once",
     "whole-site-power-loss",
     "site-power-cut",
     "database-guest",

@@ -4,6 +4,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 
+use crate::base::KERNEL_ARGS;
+
 const OVMF_DIRECTORY: &str = "/usr/share/OVMF";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,6 +23,8 @@ pub(crate) struct ModernBoard {
     variables: PathBuf,
     /// The logical sector size of all disks, in bytes.
     sector_size: u32,
+    /// The directory with the `vmlinuz` and `initrd.img` that start without a boot loader.
+    kernel_directory: Option<PathBuf>,
 }
 
 impl ModernBoard {
@@ -41,7 +45,15 @@ impl ModernBoard {
             firmware,
             variables,
             sector_size,
+            kernel_directory: None,
         })
+    }
+
+    /// The same board, on which QEMU starts the kernel in `directory`. Its processor has the
+    /// instructions that Ceph needs.
+    pub(crate) fn with_kernel_from(mut self, directory: &Path) -> Self {
+        self.kernel_directory = Some(directory.to_owned());
+        self
     }
 
     /// QEMU's options for the chipset and the firmware.
@@ -62,6 +74,15 @@ impl ModernBoard {
                 "-drive".to_owned(),
                 format!("if=pflash,format=raw,file={}", self.variables.display()),
             ]);
+        }
+        if let Some(directory) = &self.kernel_directory {
+            args.extend(["-cpu", "Westmere", "-append", KERNEL_ARGS].map(str::to_owned));
+            for (option, file) in [("-kernel", "vmlinuz"), ("-initrd", "initrd.img")] {
+                args.extend([
+                    option.to_owned(),
+                    directory.join(file).display().to_string(),
+                ]);
+            }
         }
         args
     }

@@ -1,0 +1,136 @@
+//! Servers of Proxmox VE 9 for a site with Ceph: Debian 13's real daemons, below stand-ins for
+//! `pveceph` and `ceph-volume` (docs/dev/testing-ceph.md).
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result};
+use cias_builder::formats::iso9660::IsoImage;
+use cias_host::runner::Command;
+use toml_edit::{DocumentMut, value};
+
+use crate::base::{BuildWorkspace, make_atomically, write_file};
+use crate::context::Lab;
+use crate::harness::unpack::unpack_base_system;
+use crate::harness::workstation::{path_arg, run, run_script};
+use crate::site::{self, LabSite};
+use crate::{cache, pve9, rack};
+
+/// The site's upstream router, which the lab stands in for.
+pub(crate) const ROUTER: &str = "192.168.1.1";
+
+pub(crate) const NODE_ADDRESSES: [&str; 4] = [
+    "192.168.1.11",
+    "192.168.1.12",
+    "192.168.1.13",
+    "192.168.1.14",
+];
+
+const STANDIN_DIRECTORY: &str = "ci/lab/standins/ceph";
+
+/// Each file of that directory, with its place on a server.
+const STANDINS: [(&str, &str); 6] = [
+    ("pveceph.py", "/usr/bin/pveceph"),
+    ("ceph_volume_lvm.py", "/usr/sbin/ceph-volume"),
+    (
+        "standin_tools.py",
+        "/usr/lib/python3/dist-packages/standin_tools.py",
+    ),
+    (
+        "daemons.conf",
+        "/etc/systemd/system/ceph-.service.d/lab.conf",
+    ),
+    (
+        "pvestatd.conf",
+        "/etc/systemd/system/pvestatd.service.d/lab.conf",
+    ),
+    ("enforce-firewall", "/usr/sbin/enforce-firewall"),
+];
+
+/// Makes a site with Ceph, builds its ISO, and installs that on the disks `system` and `data` in
+/// `directory`. Returns the site file.
+pub(crate) fn build_disks(
+    lab: &Lab,
+    directory: &Path,
+    backup_storage: &str,
+) -> Result<DocumentMut> {
+    let layer = ensure_layer(lab)?;
+    cache::remove(directory)?;
+    fs::create_dir_all(directory)?;
+    let files = LabSite::in_directory(directory);
+    let site = init_site(lab, &files, backup_storage)?;
+
+    let iso = directory.join("cluster.iso");
+    let root = directory.join("root");
+    site::remaster(&lab.programs, &lab.base, &files, &iso)?;
+    unpack_base_system(&IsoImage::open(&iso)?, &root)?;
+    cache::remove(&iso)?;
+
+    run_script(
+        "tar --numeric-owner -xpf \"$1\" -C \"$2\"",
+        &[&path_arg(&layer), &path_arg(&root)],
+    )?;
+    for (name, path) in STANDINS {
+        let source = format!("{STANDIN_DIRECTORY}/{name}");
+        let text = fs::read_to_string(&source).with_context(|| format!("reading {source}"))?;
+        let mode = if text.starts_with("#!") { 0o755 } else { 0o644 };
+        write_file(&root, path, mode, text)?;
+    }
+    // Debian's mount.nfs needs the host's kernel to have an NFS client.
+    write_file(
+        &root,
+        "/usr/sbin/mount.nfs",
+        0o755,
+        include_str!("../scenarios/mount-nfs.sh"),
+    )?;
+
+    rack::image::install_unpacked(lab, directory)?;
+    Ok(site)
+}
+
+/// Runs `init` as docs/how-to/use-ceph.md does. The edits only make up for the lab's lack of the
+/// internet and of a backup scheduler.
+fn init_site(lab: &Lab, files: &LabSite, backup_storage: &str) -> Result<DocumentMut> {
+    run(Command::new(path_arg(&lab.programs.builder))
+        .args(["init", "--out", &path_arg(&files.file)])
+        .args(["--iso", &path_arg(&lab.base.iso)])
+        .args([
+            "--shared-storage",
+            "ceph",
+            "--backup-storage",
+            backup_storage,
+        ])
+        .args(["--gateway", &format!("{ROUTER}/24")])
+        .args(["--addresses", "192.168.1.11..192.168.1.19"])
+        .args(["--mail", "admin@example.com", "--accept-eula"])
+        .args(["--password-hash", &site::root_password_hash()?]))?;
+
+    let mut site: DocumentMut = fs::read_to_string(&files.file)?.parse()?;
+    site::open_to_lab(&mut site, &files.key)?;
+    site["notify"]["relay"] = value(rack::MAIL_RELAY);
+    if backup_storage != "none" {
+        rack::postpone_backups(&mut site);
+    }
+    fs::write(&files.file, site.to_string())?;
+    Ok(site)
+}
+
+/// A tar of all that Ceph adds to the base system. Like that, it does not follow Debian's updates.
+fn ensure_layer(lab: &Lab) -> Result<PathBuf> {
+    const DOWNLOAD: &str = include_str!("download.sh");
+    const PREPARE: &str = include_str!("prepare.sh");
+
+    let workspace = BuildWorkspace::below(&lab.base_options.work)?;
+    let base = path_arg(&pve9::base_system(&lab.base_options)?);
+    let key = cache::key(&[base.as_str(), DOWNLOAD, PREPARE].map(str::as_bytes));
+    let directory = workspace.cache.join(format!("pve9-ceph-{key}"));
+    make_atomically(&directory, |part| {
+        let script = r#"mkdir "$1"; cd "$1"
+            bash -c "$3" download "$2"
+            unshare --net --mount --ipc --uts --pid --fork chroot root bash -c "$4"
+            find root -mindepth 1 -cnewer began -printf '%P\n' | tar --numeric-owner --no-recursion -cf layer.tar -C root -T -"#;
+        run_script(script, &[&path_arg(part), &base, DOWNLOAD, PREPARE])?;
+        cache::remove(&part.join("root"))
+    })?;
+    Ok(directory.join("layer.tar"))
+}
