@@ -266,6 +266,8 @@ fn metadata_server_dies(lab: &Lab) -> Result<()> {
         && [ -e /var/lib/cias/moosefs-begun ] && pkill -KILL -ox mfsmaster";
     const IS_MOUNT_AWAITED: &str = "grep -q 'request_wait_answer\\|fuse' /proc/$run/task/*/wchan \
                                     || pgrep -P $run ^mfsget";
+    const SERVER_TESTS: &str = "$(grep -c 'started: mfsmaster test' /var/log/cias/firstboot.log)";
+    const RESTARTS_BY_AGENT: &str = "$(grep -c 'mfsmaster goes on with' /var/log/cias/agent.log)";
 
     let net = LabNetwork::new()?;
     let mut rack = Rack::new(lab, &net, "metadata-server-dies")?;
@@ -282,16 +284,22 @@ fn metadata_server_dies(lab: &Lab) -> Result<()> {
         ))?;
 
         // The kernel still accepts connections for a stopped server, so the run goes on to the mount.
+        // Until it has tested the server, a wait in FUSE is one for /etc/pve.
         rack.servers[0].run(&format!(
-            "pkill -STOP -ox mfsmaster; setsid cias run &>/dev/null & run=$!; {}",
-            promptly(&format!("{{ {IS_MOUNT_AWAITED}; }}"))
+            "tests={SERVER_TESTS}; pkill -STOP -ox mfsmaster; setsid cias run &>/dev/null & run=$!; {}",
+            promptly(&format!("[ {SERVER_TESTS} -gt $tests ] && {{ {IS_MOUNT_AWAITED}; }}"))
         ))?;
         let server = rack.servers[0].run("pgrep -ox mfsmaster")?;
+        let restarts = rack.servers[0].run(&format!("echo {RESTARTS_BY_AGENT}"))?;
+
+        // A server that ends cleanly still answers for a moment, which must not let the run finish.
         rack.servers[0].run(&format!(
-            "kill -{signal} {server}; kill -CONT {server}; true"
+            "pkill -STOP -x mfsmount; kill -{signal} {server}; kill -CONT {server}; {}",
+            promptly(&format!("! kill -0 {server} && pkill -CONT -x mfsmount"))
         ))?;
 
-        rack.wait_on(0, &format!("! kill -0 {server} && mfsmaster test"))?;
+        rack.wait_on(0, "mfsmaster test")?;
+        rack.servers[0].run(&format!("[ {RESTARTS_BY_AGENT} -gt {restarts} ]"))?;
         rack.servers[0].run_expecting(&format!("cat /mnt/mfs/{signal}"), 0, &[signal])?;
         rack.note(&format!("the server is back after SIG{signal}"));
     }
