@@ -12,6 +12,10 @@ use crate::rack::Traffic;
 /// A fault must show within a minute. The rest is for the takeover that it may cause first.
 const LASTING_SECONDS: u32 = 80;
 
+/// A corosync that hangs shows only once a write to `/etc/pve` has hung for longer than any change of
+/// membership takes. The alert is raised after about 80 s.
+const HUNG_COROSYNC_SECONDS: u32 = 120;
+
 /// How long after the site's recovery a node that was cut off may take to empty its mail queue.
 const MAIL_TIMEOUT: Duration = Duration::from_mins(3);
 
@@ -60,10 +64,7 @@ impl DueReports {
 
 fn lasting_faults(steps: &[Step], names: &[String]) -> Vec<(Action, String)> {
     let mut faults = Vec::new();
-    for step in steps
-        .iter()
-        .filter(|it| it.end - it.start >= LASTING_SECONDS)
-    {
+    for step in steps.iter().filter(|it| is_lasting(it)) {
         let Some(text) = text_of_report(step.action, names) else {
             continue;
         };
@@ -81,6 +82,14 @@ fn lasting_faults(steps: &[Step], names: &[String]) -> Vec<(Action, String)> {
         faults.push((step.action, if is_alone { text } else { String::new() }));
     }
     faults
+}
+
+fn is_lasting(step: &Step) -> bool {
+    let limit = match step.action {
+        Action::Hang(_, Daemon::Corosync) => HUNG_COROSYNC_SECONDS,
+        _ => LASTING_SECONDS,
+    };
+    step.end - step.start >= limit
 }
 
 /// `None` if no report is due. With an empty text, any report will do.
