@@ -76,7 +76,9 @@ impl ModernBoard {
             ]);
         }
         if let Some(directory) = &self.kernel_directory {
-            args.extend(["-cpu", "Westmere", "-append", KERNEL_ARGS].map(str::to_owned));
+            // With fixed addresses, QEMU translates each library only once.
+            let line = format!("{KERNEL_ARGS} norandmaps init_on_alloc=0 cryptomgr.notests");
+            args.extend(["-cpu", "Westmere", "-append", &line].map(str::to_owned));
             for (option, file) in [("-kernel", "vmlinuz"), ("-initrd", "initrd.img")] {
                 args.extend([
                     option.to_owned(),

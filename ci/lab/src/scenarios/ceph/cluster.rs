@@ -77,9 +77,23 @@ impl CephCluster<'_> {
         self.retry(|| self.run(line))
     }
 
+    /// Runs a line on the first server that is on. If that server shuts down meanwhile, the command
+    /// hangs until [`Self::running`] resumes it.
     pub(super) fn run(&self, line: &str) -> Result<String> {
         let index = *self.running()?.first().context("all servers are off")?;
-        self.rack.servers[index].run(line)
+        let output = tempfile::NamedTempFile::new()?;
+        let mut command = self.rack.servers[index]
+            .spawn(line, output.reopen()?)?
+            .with_context(|| format!("server {index} is off"))?;
+        let status = wait::until(WAIT_TIMEOUT, || {
+            self.running()?;
+            Ok(command.try_wait()?)
+        })?;
+
+        let printed = std::fs::read_to_string(output.path())?;
+        let has_succeeded = status.is_some_and(|status| status.success());
+        ensure!(has_succeeded, "server {index}: `{line}`: {printed}");
+        Ok(printed.trim().to_owned())
     }
 
     pub(super) fn ask_ceph(&self, command: &str) -> Result<Value> {

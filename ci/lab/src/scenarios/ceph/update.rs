@@ -77,7 +77,7 @@ fn observe_update(cluster: &CephCluster) -> Result<BTreeSet<u32>> {
         );
         let find_end =
             "grep -E 'the update (is finished|has stopped)' /var/log/cias/operations.log";
-        Ok(rack.servers[0].run(find_end).ok())
+        Ok(cluster.run(find_end).ok())
     })?;
 
     rack.note(&fs::read_to_string(&output)?);
