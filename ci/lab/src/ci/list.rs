@@ -45,9 +45,10 @@ pub(super) const RELEASE_JOBS: &[&str] = &[
     "pve9-install-bios",
     "power-cut-disks",
     "power-cut-identity",
-    // These have not yet passed in one piece.
+    // These have not yet passed unaided, as CI would run them.
     "ceph-faults",
     "ceph-life",
+    "ceph-repairs",
     "ceph-volume",
 ];
 
