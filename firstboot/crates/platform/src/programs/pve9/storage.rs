@@ -24,8 +24,8 @@ pub(super) const ROWS: &[ProgramSpec] = &[
         package: "ceph-common",
         version: "19.2",
         options: &[
-            "auth", "config", "df", "mgr", "mon", "node", "osd", "status", "versions", "--force", "--conf",
-            "--format",
+            "auth", "config", "df", "mgr", "mon", "node", "osd", "status", "versions", "--force",
+            "--conf", "--format",
         ],
         values: &[("--format", &["json"])],
         source: "run with Ceph 18.2",
