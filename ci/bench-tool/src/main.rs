@@ -55,7 +55,7 @@ struct Cli {
     /// Print the results as JSON; they are also saved in bench.json next to the work directory
     #[arg(long)]
     json: bool,
-    /// Write docs/reference/figures.md; with --only, keep its other tables
+    /// Write docs/dev/benchmark-results.md; with --only, keep its other tables
     #[arg(long)]
     write_docs: bool,
     #[command(flatten)]
@@ -165,7 +165,10 @@ fn run_benchmarks(cli: &Cli) -> Result<()> {
         print!("{json}");
     }
     if cli.write_docs {
-        report.write_docs(Path::new("docs/reference/figures.md"), !cli.only.is_empty())?;
+        report.write_docs(
+            Path::new("docs/dev/benchmark-results.md"),
+            !cli.only.is_empty(),
+        )?;
     }
     Ok(())
 }

@@ -12,7 +12,7 @@ use serde::Serialize;
 use crate::loops::run_program;
 use crate::measurement::Measurement;
 
-/// The tables of docs/reference/figures.md: the part that each shows, and its heading.
+/// The tables of docs/dev/benchmark-results.md: the part that each shows, and its heading.
 const SECTIONS: [(&str, &str); 11] = [
     ("build", "Building an ISO"),
     ("pve9", "Building an ISO of Proxmox VE 9"),
@@ -31,7 +31,7 @@ const SECTIONS: [(&str, &str); 11] = [
 const INTRODUCTION: &str = "\
 ## Benchmarks
 
-`ci/bench --write-docs` writes the rest of this page, by [this method](../dev/benchmarks.md). A time with a range is the median of its runs.
+`ci/bench --write-docs` writes the rest of this page, by [this method](benchmarks.md). A time with a range is the median of its runs.
 
 Each ratio names its baseline. For a build that is its bottleneck, the slower of a plain copy and SHA-256. A reflink copies nothing, so
 there the limit is the hash.
@@ -236,7 +236,7 @@ mod tests {
 
     #[test]
     fn a_run_keeps_the_hand_written_part_of_the_page() {
-        let page = include_str!("../../../docs/reference/figures.md");
+        let page = include_str!("../../../docs/dev/benchmark-results.md");
         let empty = BenchReport {
             machine: Vec::new(),
             lines: Vec::new(),
@@ -244,7 +244,7 @@ mod tests {
         assert_eq!(empty.update_page(page, true).unwrap(), page);
 
         let rewritten = empty.update_page(page, false).unwrap();
-        assert!(rewritten.contains("\n## Failover\n"));
+        assert!(rewritten.starts_with("# Benchmark results\n"));
         assert!(!rewritten.contains("\n## Storage\n"));
         assert!(empty.update_page("# Figures\n", false).is_err());
     }
