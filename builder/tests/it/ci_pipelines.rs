@@ -25,6 +25,9 @@ for argument; do
 done
 "#;
 
+/// Ends gpg's agent with the script that has started it.
+const STOP_GPG_AGENT: &str = "trap 'gpgconf --kill gpg-agent' EXIT";
+
 /// The lines that are indented below the first line that is `key`.
 fn nested_lines<'a>(yaml: &'a str, key: &str) -> Vec<&'a str> {
     let indent = |line: &str| line.len() - line.trim_start().len();
@@ -61,6 +64,13 @@ impl CiRunner {
              cp ../in.iso downloads/proxmox-ve.iso\n\
              sha256sum downloads/* >downloads.sha256\nrm -r downloads";
         assert_success(&runner.run_script(record_checksums, &[]));
+
+        let make_key = format!(
+            "{STOP_GPG_AGENT}\nmkdir -m 700 \"$GNUPGHOME\"\n\
+             gpg --batch --passphrase '' --quick-generate-key cias-iso future-default default never\n\
+             gpg --armor --export cias-iso >iso-key.asc"
+        );
+        assert_success(&runner.run_script(&make_key, &[]));
         runner
     }
 
@@ -71,6 +81,7 @@ impl CiRunner {
             .args(["-e", "-c", script])
             .current_dir(self.bench.path().join("checkout"))
             .env("PATH", search_path)
+            .env("GNUPGHOME", format!("{root}/gnupg"))
             .env("BUILDER_URL", format!("file://{root}/cias-builder.deb"))
             .env("ISO_URL", format!("file://{root}/in.iso"))
             .envs(variables.iter().copied())
@@ -147,10 +158,14 @@ impl CiRunner {
     }
 
     fn has_artifact(&self) -> bool {
-        self.bench.path().join("checkout/cluster.iso").exists()
+        self.bench.path().join("checkout/cluster.iso.gpg").exists()
     }
 
     fn assert_built_the_workstations_iso(&self) {
+        let decrypt = format!(
+            "{STOP_GPG_AGENT}\ntest ! -e cluster.iso\ngpg --output cluster.iso --decrypt cluster.iso.gpg"
+        );
+        assert_success(&self.run_script(&decrypt, &[]));
         assert!(self.bench.bytes("checkout/cluster.iso") == self.bench.bytes("wanted.iso"));
         assert_success(&self.run_script("sha256sum --check cluster.iso.sha256", &[]));
     }
@@ -167,6 +182,7 @@ impl CiRunner {
 #[test]
 fn the_github_workflow_checks_a_pull_request_and_builds_from_its_cache() {
     needs_program!("curl");
+    needs_program!("gpg");
     let runner = CiRunner::new();
 
     let plan = assert_success(&runner.run_github("pull_request", true));
@@ -184,6 +200,7 @@ fn the_github_workflow_checks_a_pull_request_and_builds_from_its_cache() {
 #[test]
 fn the_gitlab_pipeline_checks_a_merge_request_and_builds_from_its_cache() {
     needs_program!("curl");
+    needs_program!("gpg");
     let runner = CiRunner::new();
 
     let plan = assert_success(&runner.run_gitlab("check", "private"));
@@ -201,6 +218,7 @@ fn the_gitlab_pipeline_checks_a_merge_request_and_builds_from_its_cache() {
 #[test]
 fn both_pipelines_stop_at_a_download_with_another_checksum() {
     needs_program!("curl");
+    needs_program!("gpg");
     let runner = CiRunner::new();
     let longer = [runner.bench.bytes("in.iso"), vec![0; 2048]].concat();
     fs::write(runner.bench.path().join("in.iso"), longer).unwrap();

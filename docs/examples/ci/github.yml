@@ -54,11 +54,13 @@ jobs:
             --iso downloads/proxmox-ve.iso --sha256 "$(grep proxmox downloads.sha256)"
           cias-builder inspect --verify --site site.toml cluster.iso
           sha256sum cluster.iso >cluster.iso.sha256
+          gpg --batch --compress-algo none --recipient-file iso-key.asc --encrypt cluster.iso
+          rm cluster.iso
 
       - uses: actions/upload-artifact@v6
         if: github.event_name != 'pull_request'
         with:
           name: cluster-iso
-          path: cluster.iso*
+          path: cluster.iso.*
           retention-days: 1
           if-no-files-found: error

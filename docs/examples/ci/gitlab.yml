@@ -12,7 +12,7 @@ default:
   before_script:
     - |
       apt-get update
-      apt-get install -y --no-install-recommends ca-certificates curl
+      apt-get install -y --no-install-recommends ca-certificates curl gpg
       if ! sha256sum --check --status downloads.sha256; then
         curl -fsSL --create-dirs -o downloads/cias-builder.deb "$BUILDER_URL"
         curl -fsSL -o downloads/proxmox-ve.iso "$ISO_URL"
@@ -38,7 +38,9 @@ build:
         --iso downloads/proxmox-ve.iso --sha256 "$(grep proxmox downloads.sha256)"
       cias-builder inspect --verify --site site.toml --secrets "$SITE_SECRETS" cluster.iso
       sha256sum cluster.iso >cluster.iso.sha256
+      gpg --batch --compress-algo none --recipient-file iso-key.asc --encrypt cluster.iso
+      rm cluster.iso
   artifacts:
-    paths: [cluster.iso, cluster.iso.sha256]
+    paths: [cluster.iso.gpg, cluster.iso.sha256]
     access: developer
     expire_in: 1 day
