@@ -73,12 +73,12 @@ impl GuideStep {
         format!("bash -ec '{quoted}' <<<{}", self.answer)
     }
 
-    /// Runs the block once. It must succeed, and print each of `parts`.
+    /// Runs the block once. It must succeed, and print each of `parts`. The log gets its output,
+    /// from which the guides' samples are taken.
     pub(crate) fn run(&self, rack: &Rack, index: usize, parts: &[&str]) -> Result<()> {
         let location = &self.block.location;
         rack.note(&format!("server {index} runs {location}"));
-        rack.servers[index].run_expecting(&self.command(), 0, parts)?;
-        Ok(())
+        rack.run_and_show(index, &self.command(), parts)
     }
 
     /// Repeats the block until it succeeds, for a step at which the guide tells its reader to wait.

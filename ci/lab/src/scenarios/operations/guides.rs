@@ -83,8 +83,9 @@ fn change_settings(rack: &Rack) -> Result<()> {
     let is_changed = "grep 'trash_time = 7200' /etc/cias/site.toml";
 
     let mut guide = Guide::open("change-settings")?;
-    guide.step("cp ")?.run(rack, 1, &[])?;
-    let mut site: DocumentMut = server.run("cat /root/new.toml")?.parse()?;
+    // The lab is the workstation, and writes its own file to the node in place of this block.
+    guide.step("scp ")?;
+    let mut site: DocumentMut = rack.site.clone();
     site["moosefs"]["trash_time"] = value(7200);
     server.write_file("/root/new.toml", 0o600, site.to_string())?;
     guide.step("site apply")?.run(rack, 1, &["trash_time"])?;
