@@ -17,6 +17,8 @@ pub mod soak; // failovers under load, on a rack
 
 mod ceph; // the servers of a site with Ceph
 
+mod zfs; // the ISO of Proxmox VE 9 with ZFS
+
 mod in_use; // a rack with large images, slow hardware and busy guests
 
 pub mod rack; // whole servers in containers

@@ -38,6 +38,10 @@ pub(super) const RELEASE_JOBS: &[&str] = &[
     "upgrade-first",
     "upgrade-second",
     "upgrade-second@9",
+    // The first of these compiles ZFS's kernel module.
+    "zfs-data-pool",
+    "zfs-mirror-bios",
+    "zfs-mirror-uefi",
     // These repeat other jobs' faults on an idle machine, to time them.
     "soak-nodes",
     "soak-nodes@9",
@@ -63,7 +67,7 @@ const IGNORED_TESTS: &str =
     "cargo test --locked --workspace --all-features -q --test it -- --ignored";
 
 const PYTHON_CHECKS: &str =
-    "cd ci/lab/standins/ceph && pyflakes3 . && mypy --strict --cache-dir /dev/null .";
+    "cd ci/lab/standins && pyflakes3 ceph zfs && mypy --strict --cache-dir /dev/null ceph zfs";
 
 /// The size and the seconds of a scenario.
 fn scenario_cost(name: &str) -> (JobSize, u32) {
@@ -79,6 +83,7 @@ fn scenario_cost(name: &str) -> (JobSize, u32) {
         "ceph-faults" | "ceph-repairs" => (OneProcessor, 900),
         "ceph-life" => (OneProcessor, 1200),
         "ceph-volume" => (WholeMachine, 900),
+        "zfs-data-pool" | "zfs-mirror-bios" | "zfs-mirror-uefi" => (OneProcessor, 1800),
         "gateway-crash" => (WholeMachine, 300),
         "manual-setup" | "tool" => (WholeMachine, 640),
         "gateway" | "late-joiner" => (WholeMachine, 520),

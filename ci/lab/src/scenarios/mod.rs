@@ -34,6 +34,7 @@ mod system_volume;
 mod tagged_lan;
 mod three_nodes;
 mod two_networks;
+mod zfs;
 
 use crate::base::ImageVariant;
 use crate::context::Scenario;
@@ -44,7 +45,8 @@ pub fn all() -> impl Iterator<Item = &'static Scenario> {
         .iter()
         .chain(operations::ALL)
         .chain(ceph::ALL);
-    QEMU_SCENARIOS.iter().chain(in_containers).chain([
+    let in_qemu = QEMU_SCENARIOS.iter().chain(zfs::ALL);
+    in_qemu.chain(in_containers).chain([
         &pve9_contract::SCENARIO,
         &founder_reinstalled::SCENARIO,
         &readme::SCENARIO,

@@ -41,7 +41,7 @@ pub(super) const SYSTEM_FOUND: &str = ") carries an installed system";
 /// What the ISO's initrd prints first.
 const INSTALLER_STARTED: &str = "Welcome to the Proxmox VE";
 
-const NODE_NAME: &str = "pve-rack-a-0-1";
+pub(super) const NODE_NAME: &str = "pve-rack-a-0-1";
 
 fn under_secure_boot(lab: &Lab) -> Result<()> {
     let mut run = prepare(lab, SECURE_BOOT.name, Firmware::SecureBoot, 4096, |site| {
@@ -164,7 +164,7 @@ pub(crate) fn use_modern_board(
 }
 
 /// Boots the USB drive, and starts the menu's default entry without its countdown.
-fn start_default_entry(run: &InstallRun) -> Result<QemuGuest<'_>> {
+pub(super) fn start_default_entry(run: &InstallRun) -> Result<QemuGuest<'_>> {
     let mut guest = run.boot_media(BootMedia::UsbDrive(&run.iso))?;
     guest.wait_for(MENU_SHOWN, BOOT_TIMEOUT)?;
     guest.send("\r")?;

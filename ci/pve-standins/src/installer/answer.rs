@@ -7,6 +7,8 @@ use anyhow::{Context, Result, bail, ensure};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use super::zfs::ZfsOptions;
+
 /// Patterns by the name of a property of udev.
 pub type UdevFilter = BTreeMap<String, String>;
 
@@ -79,8 +81,8 @@ pub struct DiskSection {
     pub filter: UdevFilter,
     /// Accepted, and without effect on ext4.
     filter_match: Option<String>,
-    #[serde(default)]
-    pub lvm: LvmSizes,
+    pub lvm: Option<LvmSizes>,
+    pub zfs: Option<ZfsOptions>,
 }
 
 #[derive(Deserialize, Serialize, PartialEq)]
@@ -93,7 +95,7 @@ enum Filesystem {
 }
 
 /// Sizes in GiB.
-#[derive(Default, Deserialize, Serialize)]
+#[derive(Clone, Copy, Default, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct LvmSizes {
     pub hdsize: Option<f64>,
@@ -175,16 +177,22 @@ impl Answer {
         self.network.address()?;
 
         let disks = &self.disk_setup;
-        ensure!(
-            disks.filesystem == Filesystem::Ext4,
-            "this stand-in installs only on ext4"
-        );
+        match disks.filesystem {
+            Filesystem::Ext4 => {
+                ensure!(disks.zfs.is_none(), "make sure only 'lvm' options are set");
+            }
+            Filesystem::Zfs => {
+                ensure!(disks.lvm.is_none(), "make sure only 'zfs' options are set");
+                ensure!(disks.zfs.is_some(), "ZFS raid level 'zfs.raid' must be set");
+            }
+            _ => bail!("this stand-in installs only on ext4 and ZFS"),
+        }
         ensure!(
             disks.disk_list.is_empty() != disks.filter.is_empty(),
             "Need either 'disk-list' or 'filter' set"
         );
         ensure!(
-            disks.disk_list.len() <= 1,
+            disks.zfs.is_some() || disks.disk_list.len() <= 1,
             "make sure to define only one disk for ext4 and xfs"
         );
         Ok(())

@@ -4,7 +4,7 @@
 use std::io::{BufRead, BufReader, Write};
 use std::process::Stdio;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
 
 use super::answer::{self, Answer, RebootMode, UdevFilter};
@@ -39,16 +39,20 @@ fn choose_devices(host: &Host, answer: Answer) -> Result<SessionConfig> {
     let udev: UdevInfo = read_json(host, UDEV_FILE)?;
     let nic = first_match(&answer.network.filter, &udev.nics)?.to_owned();
 
-    let mut disks = environment.disks.into_iter();
-    let disk = if let Some(end) = answer.disk_setup.disk_list.first() {
-        disks.find(|(_, device, ..)| device.ends_with(end))
+    let setup = &answer.disk_setup;
+    let mut disks = environment.disks;
+    if setup.disk_list.is_empty() {
+        let wanted = first_match(&setup.filter, &udev.disks)?;
+        disks.retain(|(index, ..)| index.to_string() == wanted);
     } else {
-        let wanted = first_match(&answer.disk_setup.filter, &udev.disks)?;
-        disks.find(|(index, ..)| index.to_string() == wanted)
-    };
-    let disk = disk.context("disk in 'disk-selection' not found")?;
-    log(host, "INFO", &format!("Selected disk: {}", disk.1));
-    Ok(SessionConfig { answer, disk, nic })
+        let find = |end| disks.iter().find(|(_, device, ..)| device.ends_with(end));
+        disks = setup.disk_list.iter().filter_map(find).cloned().collect();
+    }
+    ensure!(!disks.is_empty(), "disk in 'disk-selection' not found");
+    for (_, device, ..) in &disks {
+        log(host, "INFO", &format!("Selected disk: {device}"));
+    }
+    Ok(SessionConfig { answer, disks, nic })
 }
 
 /// The first device that fits any one key of the filter.

@@ -95,8 +95,13 @@ pub fn partition(disk: &str, number: u8) -> String {
     format!("{disk}{separator}{number}")
 }
 
-/// Erases the disk, whatever it holds, and writes the partitions.
-pub fn write_partitions(host: &Host, disk: &DiskRow, layout: &DiskLayout) -> Result<()> {
+/// Erases the disk, whatever it holds, and writes the partitions. The last one has the type `code`.
+pub fn write_partitions(
+    host: &Host,
+    disk: &DiskRow,
+    layout: &DiskLayout,
+    code: &str,
+) -> Result<()> {
     let (_, device, _, _, sector_size, _) = disk;
     let run = |line: String| run_line(host, &line);
     let end = layout.end.map_or("0".to_owned(), |end| format!("{end}M"));
@@ -108,7 +113,7 @@ pub fn write_partitions(host: &Host, disk: &DiskRow, layout: &DiskLayout) -> Res
     run("vgchange -an".to_owned())?;
     run(format!("wipefs -a {device}"))?;
     run(format!(
-        "sgdisk -o -n2:1M:+{}M -t2:EF00 -n3:{}M:{end} -t3:8E00{bios_boot} {device}",
+        "sgdisk -o -n2:1M:+{}M -t2:EF00 -n3:{}M:{end} -t3:{code}{bios_boot} {device}",
         layout.esp,
         layout.esp + 1
     ))?;
@@ -125,7 +130,7 @@ pub fn write_partitions(host: &Host, disk: &DiskRow, layout: &DiskLayout) -> Res
 /// Makes the volume group `pve` and the file systems. A group of that name on another disk is
 /// renamed without a question.
 pub fn write_volumes(host: &Host, disk: &DiskRow, layout: &DiskLayout) -> Result<()> {
-    let (_, device, _, _, sector_size, _) = disk;
+    let (_, device, ..) = disk;
     let run = |line: String| run_line(host, &line);
     let others = output_of(
         host,
@@ -154,12 +159,15 @@ pub fn write_volumes(host: &Host, disk: &DiskRow, layout: &DiskLayout) -> Result
         ))?;
     }
 
-    let cluster_size = if *sector_size == 4096 { " -s1" } else { "" };
-    run(format!(
-        "mkfs.vfat{cluster_size} -F32 {}",
-        partition(device, 2)
-    ))?;
+    format_esp(host, disk)?;
     run("mkfs.ext4 -F -q -E lazy_journal_init=1 /dev/pve/root".to_owned())
+}
+
+pub fn format_esp(host: &Host, disk: &DiskRow) -> Result<()> {
+    let (_, device, _, _, sector_size, _) = disk;
+    let cluster_size = if *sector_size == 4096 { " -s1" } else { "" };
+    let esp = partition(device, 2);
+    run_line(host, &format!("mkfs.vfat{cluster_size} -F32 {esp}"))
 }
 
 #[cfg(test)]

@@ -1,9 +1,9 @@
 //! Stand-ins for the programs of Proxmox VE 9's automated installer, written from
 //! docs/dev/facts-pve-9.md 3 and the transcripts. The deliberate differences:
-//! - The answer comes from the ISO. The root file system is ext4, and the network is that of the
-//!   answer. There is no webhook, no first-boot program and no subscription key.
+//! - The answer comes from the ISO. The root file system is ext4 or ZFS, and the network is that of
+//!   the answer. There is no webhook, no first-boot program and no subscription key.
 //! - An error in the answer names no line. Keys with `_` are refused, as the validator does.
-//! - Patterns know only `*`.
+//! - Patterns know only `*`, and a filter chooses one disk.
 //! - All packages are unpacked by one run of dpkg, and nothing waits before the reboot.
 
 mod answer;
@@ -12,6 +12,7 @@ mod disk;
 mod environment;
 mod session;
 mod settings;
+mod zfs;
 
 use std::io::Write;
 

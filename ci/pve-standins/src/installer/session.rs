@@ -11,14 +11,18 @@ use serde_json::json;
 use super::answer::Answer;
 use super::disk::{self, DiskLayout};
 use super::environment::{DiskRow, ENVIRONMENT_FILE, Environment, names_in};
+use super::zfs::{self, ZfsOptions};
 use super::{output_of, read_json, run_line, settings, write};
 use crate::host::Host;
+
+const PROC_IN_FSTAB: &str = "proc /proc proc defaults 0 0\n";
 
 /// What a session reads from its standard input, as one line.
 #[derive(Deserialize, Serialize)]
 pub struct SessionConfig {
     pub answer: Answer,
-    pub disk: DiskRow,
+    /// Only ZFS has more than one.
+    pub disks: Vec<DiskRow>,
     /// The NIC that becomes the port of vmbr0.
     pub nic: String,
 }
@@ -29,7 +33,10 @@ pub fn run(host: &Host) -> Result<()> {
         config: serde_json::from_reader(std::io::stdin())?,
         environment: read_json(host, ENVIRONMENT_FILE)?,
     };
-    let result = session.install();
+    let result = match &session.config.answer.disk_setup.zfs {
+        Some(options) => session.install_on_zfs(options),
+        None => session.install_on_lvm(),
+    };
     progress(1.0, "installation finished");
     // After an early failure nothing is mounted.
     let _ = host.run_quietly("umount", &["-R", "/target"]);
@@ -59,30 +66,48 @@ struct Session<'h> {
 }
 
 impl Session<'_> {
-    fn install(&self) -> Result<()> {
-        let disk = &self.config.disk;
-        let sizes = &self.config.answer.disk_setup.lvm;
-        let layout = DiskLayout::new(disk.2 / 2048, self.environment.total_memory, sizes)?;
+    fn install_on_lvm(&self) -> Result<()> {
+        let disk = &self.config.disks[0];
+        let sizes = self.config.answer.disk_setup.lvm.unwrap_or_default();
+        let layout = DiskLayout::new(disk.2 / 2048, self.environment.total_memory, &sizes)?;
         progress(0.02, "create partitions");
-        disk::write_partitions(self.host, disk, &layout)?;
+        disk::write_partitions(self.host, disk, &layout, "8E00")?;
         progress(0.03, "create LVs");
         disk::write_volumes(self.host, disk, &layout)?;
+        self.run("mount -n -o noatime,nobarrier /dev/pve/root /target")?;
 
+        self.fill_root(&self.lvm_fstab(&layout)?, layout.pool > 0)?;
+        self.install_boot_loaders()?;
+        self.finish()
+    }
+
+    fn install_on_zfs(&self, options: &ZfsOptions) -> Result<()> {
+        let disks = &self.config.disks;
+        progress(0.03, "create rpool");
+        zfs::create_pool(self.host, disks, options)?;
+
+        self.fill_root(PROC_IN_FSTAB, false)?;
+        zfs::make_bootable(self.host, disks, options, &self.environment)?;
+        self.finish()?;
+        self.run("umount -R /target")?;
+        zfs::export_pool(self.host)
+    }
+
+    fn fill_root(&self, fstab: &str, has_thin_pool: bool) -> Result<()> {
         progress(0.25, "extracting base system");
         self.unpack_base_system()?;
         progress(0.5, "configuring base system");
         self.write_files(settings::early_files(&self.config, &self.environment)?)?;
-        self.write_fstab(&layout)?;
+        write(self.host, "/target/etc/fstab", fstab)?;
         self.install_packages()?;
         self.write_files(settings::late_files(
             &self.config,
             &self.environment,
-            &layout,
+            has_thin_pool,
         ))?;
 
         progress(0.99, "make system bootable");
-        self.install_boot_loaders()?;
-        self.finish()
+        self.run("mount -n --bind /dev /target/dev")
     }
 
     fn run(&self, line: &str) -> Result<()> {
@@ -105,11 +130,10 @@ impl Session<'_> {
     }
 
     fn esp(&self) -> String {
-        disk::partition(&self.config.disk.1, 2)
+        disk::partition(&self.config.disks[0].1, 2)
     }
 
     fn unpack_base_system(&self) -> Result<()> {
-        self.run("mount -n -o noatime,nobarrier /dev/pve/root /target")?;
         let count: u64 = read_json(self.host, "/cdrom/proxmox/pve-base.cnt")?;
         ensure!(count > 0, "unable to read base file count");
         self.run("unsquashfs -f -q -n -da 32 -fr 32 -d /target /cdrom/pve-base.squashfs")?;
@@ -125,7 +149,7 @@ impl Session<'_> {
         Ok(())
     }
 
-    fn write_fstab(&self, layout: &DiskLayout) -> Result<()> {
+    fn lvm_fstab(&self, layout: &DiskLayout) -> Result<String> {
         let mut lines = vec!["/dev/pve/root / ext4 errors=remount-ro 0 1".to_owned()];
         if self.is_efi() {
             let uuid = output_of(
@@ -138,8 +162,8 @@ impl Session<'_> {
         if layout.swap > 0 {
             lines.push("/dev/pve/swap none swap sw 0 0".to_owned());
         }
-        lines.push("proc /proc proc defaults 0 0\n".to_owned());
-        write(self.host, "/target/etc/fstab", &lines.join("\n"))
+        lines.push(PROC_IN_FSTAB.to_owned());
+        Ok(lines.join("\n"))
     }
 
     /// Unpacks every package of the install media in the order of the names, then configures all.
@@ -165,8 +189,7 @@ impl Session<'_> {
     }
 
     fn install_boot_loaders(&self) -> Result<()> {
-        let (_, device, _, _, sector_size, _) = &self.config.disk;
-        self.run("mount -n --bind /dev /target/dev")?;
+        let (_, device, _, _, sector_size, _) = &self.config.disks[0];
         self.run_in_target("update-initramfs -c -k all")?;
         if *sector_size != 4096 {
             self.run_in_target(&format!(

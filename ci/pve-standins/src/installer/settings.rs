@@ -4,7 +4,6 @@ use std::fmt::Write;
 
 use anyhow::Result;
 
-use super::disk::DiskLayout;
 use super::environment::Environment;
 use super::session::SessionConfig;
 
@@ -90,10 +89,13 @@ fn network_files(
 pub fn late_files(
     config: &SessionConfig,
     environment: &Environment,
-    layout: &DiskLayout,
+    has_thin_pool: bool,
 ) -> Vec<(String, String)> {
     let global = &config.answer.global;
-    let storages = if layout.pool > 0 {
+    let storages = if config.answer.disk_setup.zfs.is_some() {
+        "dir: local\n\tpath /var/lib/vz\n\tcontent iso,vztmpl,backup,import\n\n\
+         zfspool: local-zfs\n\tpool rpool/data\n\tsparse\n\tcontent images,rootdir\n"
+    } else if has_thin_pool {
         "dir: local\n\tpath /var/lib/vz\n\tcontent iso,vztmpl,backup,import\n\n\
          lvmthin: local-lvm\n\tthinpool data\n\tvgname pve\n\tcontent rootdir,images\n"
     } else {
@@ -136,7 +138,7 @@ pub fn late_files(
 }
 
 /// The words of the installer's kernel line that the new system gets.
-fn copied_kernel_args(cmdline: &str) -> String {
+pub fn copied_kernel_args(cmdline: &str) -> String {
     const DROPPED_WORDS: [&str; 6] = ["ro", "rw", "quiet", "proxdebug", "proxtui", "proxauto"];
     const DROPPED_PREFIXES: [&str; 6] = [
         "BOOT_IMAGE=",

@@ -23,6 +23,7 @@ mod pveum;
 pub mod rbd;
 mod sections;
 pub mod storage;
+mod zfs;
 
 use anyhow::{Context, Result, bail};
 

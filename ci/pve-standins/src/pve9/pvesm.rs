@@ -2,13 +2,13 @@
 //!
 //! From transcript 03: `add` with its refusals, and `status`. Read in the source: `set`, `remove`,
 //! `path`, `free`, and `import`, which here takes a bare raw image. Compared with the real program: the
-//! types cifs, pbs and zfspool, which can be defined but are never online, and their passwords.
+//! types cifs and pbs, which can be defined but are never online, and their passwords.
 
 use anyhow::{Context, Result, bail, ensure};
 
 use super::options::Options;
 use super::sections::{self, Section};
-use super::{lock, rbd, storage};
+use super::{lock, rbd, storage, zfs};
 use crate::args::Args;
 use crate::host::Host;
 use crate::pvesm::schema::{split_list, validation_error};
@@ -34,7 +34,7 @@ const TYPES: [(&str, &str, &str); 6] = [
         "fingerprint max-protected-backups namespace password port prune-backups username",
     ),
     (rbd::TYPE, "pool", "krbd"),
-    ("zfspool", "pool", "sparse"),
+    (zfs::TYPE, "pool", "sparse"),
 ];
 
 /// The further options of every type with a path.
@@ -224,7 +224,11 @@ fn add(host: &Host, mut options: Options) -> Result<()> {
         if new.kind == rbd::TYPE {
             rbd::copy_keyring(host, &new)?;
         } else if activate::is_enabled(host, &new) {
-            storage::activate(host, &new)?;
+            if new.kind == zfs::TYPE {
+                zfs::usage(host, &new)?;
+            } else {
+                storage::activate(host, &new)?;
+            }
         }
         write_password(host, &new, &password)?;
         storages.push(new);
@@ -262,6 +266,9 @@ fn set(host: &Host, mut options: Options) -> Result<()> {
 fn usage(host: &Host, storage: &Section) -> Result<Option<[u64; 3]>> {
     if storage.kind == rbd::TYPE {
         return rbd::usage(host, storage);
+    }
+    if storage.kind == zfs::TYPE {
+        return zfs::usage(host, storage).map(Some);
     }
     storage::activate(host, storage)?;
     activate::disk_usage(host, storage)

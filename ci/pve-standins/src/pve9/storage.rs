@@ -1,8 +1,8 @@
 //! A stand-in for the storages of Proxmox VE 9: their list, their activation, and new volumes.
 //!
 //! From transcript 03: `is_mountpoint`, and the directories of a storage. Read in the source: the
-//! default `local`, and the check of an NFS server. Types other than dir, nfs and rbd are kept in
-//! the file, but are never active.
+//! default `local`, and the check of an NFS server. Types other than dir, nfs, rbd and zfspool are
+//! kept in the file, but are never active.
 
 use std::fs::{self, File};
 use std::path::PathBuf;

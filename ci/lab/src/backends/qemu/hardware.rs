@@ -140,13 +140,17 @@ impl ServerHardware {
         }
 
         for (index, disk) in self.disks.iter().enumerate() {
-            let boot = if disk.is_bootable { ",bootindex=1" } else { "" };
+            let boot = if disk.is_bootable {
+                format!(",bootindex={}", index + 1)
+            } else {
+                String::new()
+            };
             add(
                 "-drive",
                 format!("if=none,id=d{index},{}", disk.drive_option()),
             );
             let devices = match &self.modern_board {
-                Some(board) => board.disk_devices(index, &disk.serial, boot),
+                Some(board) => board.disk_devices(index, &disk.serial, &boot),
                 None => vec![format!(
                     "virtio-blk-pci,drive=d{index},serial={}{boot}",
                     disk.serial

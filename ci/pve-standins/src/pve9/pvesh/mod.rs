@@ -10,8 +10,8 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
 use super::guests::{self, boot};
-use super::ha;
 use super::options::Options;
+use super::{ha, zfs};
 use crate::args::Args;
 use crate::db::vm::GuestKind;
 use crate::failure::die;
@@ -74,6 +74,9 @@ fn call(host: &Host, method: &str, path: &str, args: &[String]) -> Result<Option
         ("delete", ["cluster", "backup", id]) => backup::delete(host, id)?,
         ("create", ["cluster", "firewall", "rules"]) => {
             firewall::create_rule(host, &parse(firewall::RULE_OPTIONS)?)?;
+        }
+        ("create", ["nodes", node, "disks", "zfs"]) if is_local(node) => {
+            zfs::create_pool(host, &parse("devices name raidlevel")?)?;
         }
         ("create", ["nodes", node, "startall"]) if is_local(node) => {
             parse("")?;
