@@ -625,3 +625,25 @@ fn a_selector_that_matches_no_nic_is_reported() {
         "\nwarning   epn2s0 in network.ports.except matches no NIC of this server\n",
     )]);
 }
+
+#[test]
+fn both_disks_of_a_mirror_are_shown_and_neither_is_a_data_disk() {
+    let site = "filesystem = 'zfs-mirror'\ndisk.pick = 'smallest'\n[proxmox]\nversion = '9'\n";
+    let disks = [
+        disk("sda", 480 * GB),
+        disk("sdb", 2000 * GB),
+        disk("sdc", 500 * GB),
+    ];
+
+    let forecast = match_one(0, site, &facts(&disks), &[]);
+    for wanted in ["ALL DATA ON /dev/sda", "ALL DATA ON /dev/sdc"] {
+        assert!(forecast.contains(wanted), "{forecast}");
+    }
+    let forecast = match_one(0, site, &facts(&disks), &["--json"]);
+    let server = &serde_json::from_str::<Value>(&forecast).unwrap()["machines"][0];
+    assert_eq!(server["second_system"]["path"], "/dev/sdc");
+    assert_eq!(server["data"].as_array().unwrap().len(), 1);
+
+    let forecast = match_one(5, site, &facts(&disks[..2]), &[]);
+    assert!(forecast.contains("may differ in size"), "{forecast}");
+}

@@ -245,7 +245,7 @@ fn clear_system_disk(machine: &Machine) -> Option<DiskLock> {
             }
             decision => decision.unwrap(),
         };
-        assert!(decision.disk.path.ends_with("edb"));
+        assert!(decision.disks[0].path.ends_with("edb"));
 
         let mut console = Console::open(machine.root(), "");
         match preinstall::apply(

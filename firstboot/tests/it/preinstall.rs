@@ -196,7 +196,7 @@ fn a_disk_with_an_operating_system_is_chosen_unnamed_and_its_content_is_shown() 
         decision.table[0],
         "  /dev/eda, 4.2 GB: chosen, it holds Debian 7 on ext3"
     );
-    assert_eq!(decision.content.describe(), Some("Debian 7 on ext3"));
+    assert_eq!(decision.contents[0].describe(), Some("Debian 7 on ext3"));
 
     let other = machine.fingerprint("edb");
     installer::apply(&machine, machine.root(), &decision).unwrap();

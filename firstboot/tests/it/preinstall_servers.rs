@@ -185,7 +185,7 @@ fn assert_decisions(cases: Vec<(&str, Server, Result<&str, &str>)>) {
     for (what, server, wanted) in cases {
         match (server.decide(), wanted) {
             (Ok(decision), Ok(path)) => {
-                assert_eq!(decision.disk.path.to_str(), Some(path), "{what}");
+                assert_eq!(decision.disks[0].path.to_str(), Some(path), "{what}");
             }
             (Err(error), Err(text)) => {
                 assert_eq!(

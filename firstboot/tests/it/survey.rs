@@ -35,12 +35,12 @@ fn assert_forecast_matches(machine: &Machine, survey: &Survey, more: &str) -> St
     match (decide(machine), foreseen.system_disk) {
         (Ok(decided), Ok(chosen)) => {
             assert_eq!(
-                (&foreseen.table, chosen.disk.path),
-                (&decided.table, decided.disk.path)
+                (&foreseen.table, &chosen.disks[0].path),
+                (&decided.table, &decided.disks[0].path)
             );
             assert_eq!(
-                (chosen.content, chosen.volume_groups),
-                (decided.content, decided.volume_groups)
+                (chosen.contents, chosen.volume_groups),
+                (decided.contents, decided.volume_groups)
             );
             foreseen
                 .table

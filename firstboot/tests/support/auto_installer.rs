@@ -62,7 +62,7 @@ const COMMANDS: [(&str, &str); 12] = [
         "proxmox-low-level-installer",
         r#"file=$ROOT/run/proxmox-installer/run-env-info.json
            test "$1" = dump-env -a ! -e $file || exit 0
-           echo "{\"disks\": [[0, \"/dev/${OFFERED_DISK:-$DISK}\"]], \"kernel_cmdline\": \"$(cat $ROOT/proc/cmdline)\",
+           echo "{\"disks\": [[0, \"/dev/${OFFERED_DISK:-$DISK}\"], [1, \"/dev/nvme8n1\"]], \"kernel_cmdline\": \"$(cat $ROOT/proc/cmdline)\",
              \"network\": {\"interfaces\": {\"enp1s0\": {${INTERFACE_FIELDS-\"pinned_id\": \"0\"}}}}}" > $file"#,
     ),
     (
@@ -82,7 +82,7 @@ const COMMANDS: [(&str, &str); 12] = [
     ),
     (
         "blockdev",
-        "rm -f $ROOT/sys/block/$DISK/${DISK}p?; blockdev --rereadpt $LOOP",
+        "rm -f $ROOT/sys/block/${2#/dev/}/*p[0-9]; blockdev --rereadpt $ROOT$2",
     ),
     (
         "vgs",
@@ -136,16 +136,21 @@ impl BootedServer {
         physical_volume.set_len(10 * MIB).unwrap();
         put_signature(&mut physical_volume, "lvm_root");
 
-        let stand_ins = COMMANDS.map(|(name, script)| {
+        server.add_stand_ins(COMMANDS, include_str!("auto_installer.sh"));
+        server
+    }
+
+    /// Adds `commands`, and makes the script `installer` Proxmox's automated installer.
+    pub fn add_stand_ins<const N: usize>(&self, commands: [(&str, &str); N], installer: &str) {
+        let stand_ins = commands.map(|(name, script)| {
             let script = format!("PATH=/usr/sbin:/usr/bin:/sbin:/bin\n{script}");
             (name, standins::recorded(name, &script))
         });
-        program::write_all(&server.path("stand-ins"), stand_ins);
+        program::write_all(&self.path("stand-ins"), stand_ins);
         program::write(
-            &server.path("usr/bin/proxmox-auto-installer.vendor"),
-            include_str!("auto_installer.sh"),
+            &self.path("usr/bin/proxmox-auto-installer.vendor"),
+            installer,
         );
-        server
     }
 
     pub fn path(&self, path: &str) -> PathBuf {

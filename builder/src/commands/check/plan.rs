@@ -9,8 +9,7 @@ use cias_machine::facts::minimum::DEFAULT_PRIORITY;
 use cias_site::networks::{ExtraNetwork, Traffic};
 use cias_site::vrid::virtual_router_id;
 use cias_site::{
-    DiskFilter, DisksConfig, MAX_NODES, MachineEntry, NasConfig, NicRules, NodeIdentity, Site,
-    ceph, gateway,
+    DiskFilter, MAX_NODES, MachineEntry, NasConfig, NicRules, NodeIdentity, Site, ceph, gateway,
 };
 use serde::Serialize;
 
@@ -230,13 +229,13 @@ impl SitePlan {
         // Writing to a string cannot fail.
         let _ = write!(
             text,
-            "system    {} on the disk: {}\n\
+            "system    {} on {}\n\
              data      {}\n\
              joining   {} on port {}\n\
              mail      {mail}\n",
             family.system_filesystem(site),
-            describe_disk_filter(&site.install.disk),
-            describe_data_disks(&site.disks),
+            describe_disk_filter(&site.install.disk, site),
+            describe_data_disks(site),
             site.enrol.mode,
             site.enrol.port,
         );
@@ -274,7 +273,11 @@ impl SitePlan {
                 nas.address
             );
         }
-        text.extend(self.machines.iter().map(|server| server.line(founder)));
+        text.extend(
+            self.machines
+                .iter()
+                .map(|server| server.line(founder, site)),
+        );
         text
     }
 
@@ -396,7 +399,7 @@ impl FounderPlan {
 
 impl ListedServer {
     /// The server's line in the plan.
-    fn line(&self, founder: &FounderPlan) -> String {
+    fn line(&self, founder: &FounderPlan, site: &Site) -> String {
         let identity = match (&self.identity, &self.name) {
             (Some(identity), _) => format!("{} at {}", identity.fqdn, identity.address),
             (None, Some(name)) => format!("{name} at the next free address"),
@@ -416,9 +419,9 @@ impl ListedServer {
         let priority = self
             .priority
             .map_or("from the hardware".into(), |number| number.to_string());
-        let disk = describe_disk_filter(&self.disk);
+        let disk = describe_disk_filter(&self.disk, site);
         format!(
-            "machine   {}: {role}{identity}{}, priority {priority}, system on the disk: {disk}\n",
+            "machine   {}: {role}{identity}{}, priority {priority}, system on {disk}\n",
             self.matched_by, elected_identity
         )
     }
@@ -504,21 +507,32 @@ fn describe_priority(site: &Site) -> String {
 }
 
 /// Which disks pass `filter`, in words.
-fn describe_disk_filter(filter: &DiskFilter) -> String {
-    let text =
-        |key: &str, value: &Option<String>| value.as_ref().map(|value| format!("{key} {value}"));
-    let size = |key: &str, gib: Option<u32>| gib.map(|gib| format!("{key} {gib} GiB"));
+fn describe_disk_filter(filter: &DiskFilter, site: &Site) -> String {
+    let text = |key: &str, values: &[&str]| {
+        (!values.is_empty()).then(|| format!("{key} {}", values.join(" and ")))
+    };
+    let limit = |key: &str, gib: Option<u32>| gib.map(|gib| format!("{key} {gib} GiB"));
     let parts = [
-        text("path", &filter.path),
-        text("serial", &filter.serial),
-        text("wwn", &filter.wwn),
-        text("model", &filter.model),
-        size("at least", filter.min_gib),
-        size("at most", filter.max_gib),
+        text("path", &filter.paths()),
+        text("serial", &filter.serials()),
+        text("wwn", &filter.wwns()),
+        text("model", filter.model.as_deref().as_slice()),
+        limit("at least", filter.min_gib),
+        limit("at most", filter.max_gib),
     ];
     let parts: Vec<String> = parts.into_iter().flatten().collect();
 
-    let rule = match (parts.is_empty(), &filter.pick) {
+    let is_mirror = site.install.filesystem.is_mirror();
+    let disks = if is_mirror { "two disks" } else { "the disk" };
+    let pick = filter.pick.as_ref().map(|pick| {
+        if is_mirror {
+            format!("{pick} pair")
+        } else {
+            pick.clone()
+        }
+    });
+    let rule = match (parts.is_empty(), pick) {
+        (true, None) if is_mirror => "the only pair there is".into(),
         (true, None) => "the only one there is".into(),
         (true, Some(pick)) if filter.erase_data => format!("the {pick}"),
         (true, Some(pick)) => format!("the {pick} that is blank or has an operating system"),
@@ -526,13 +540,14 @@ fn describe_disk_filter(filter: &DiskFilter) -> String {
         (false, Some(pick)) => format!("{}, the {pick} of these", parts.join(", ")),
     };
     if filter.erase_data {
-        format!("{rule}, WHATEVER IT HOLDS, but no data disk of CIAS")
+        format!("{disks}: {rule}, WHATEVER IT HOLDS, but no data disk of CIAS")
     } else {
-        rule
+        format!("{disks}: {rule}")
     }
 }
 
-fn describe_data_disks(disks: &DisksConfig) -> String {
+fn describe_data_disks(site: &Site) -> String {
+    let disks = &site.disks;
     if !disks.enable {
         return "no other disk is touched".into();
     }
@@ -547,7 +562,7 @@ fn describe_data_disks(disks: &DisksConfig) -> String {
         "foreign" => "also those with foreign data",
         _ => "all that are not in use",
     };
-    let when = if disks.first_setup_only {
+    let when = if disks.first_setup_only || site.install.filesystem.is_mirror() {
         "at a server's first setup"
     } else {
         "at every boot"

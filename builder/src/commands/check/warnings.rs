@@ -22,8 +22,13 @@ pub(crate) fn about_servers(
         warnings.push(located(loaded, path, key, sentence));
     };
 
-    let no_rule = "there is no rule for the system disk, so the installation stops on any server \
-                   with two suitable disks: set pick = \"smallest\", or name the disk";
+    let no_rule = if loaded.site.install.filesystem.is_mirror() {
+        "there is no rule for the system disks, so the installation stops on any server with \
+         three suitable disks: set pick = \"smallest\", or name the disks"
+    } else {
+        "there is no rule for the system disk, so the installation stops on any server with two \
+         suitable disks: set pick = \"smallest\", or name the disk"
+    };
     if loaded.site.install.disk.has_no_rule() {
         warn("install.disk", "install.disk", no_rule);
     }

@@ -9,7 +9,7 @@ use cias_machine::facts::{Hardware, Nic, ServerFacts, minimum};
 use cias_machine::install::preinstall;
 use cias_machine::install::preinstall::disk_rules::DiskRules;
 use cias_machine::install::preinstall::preconditions;
-use cias_machine::install::survey::forecast::ChosenDisk;
+use cias_machine::install::survey::forecast::ChosenDisks;
 use cias_machine::install::survey::{Survey, forecast};
 use cias_platform::Platform;
 use cias_site::{HardwareId, NodeIdentity, Site, installed};
@@ -28,6 +28,9 @@ pub(crate) struct ServerForecast {
     pub(crate) refusal: Option<String>,
     /// The disk that would be cleared for the system.
     pub(crate) system: Option<SystemDiskForecast>,
+    /// The other disk of a mirror.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) second_system: Option<SystemDiskForecast>,
     /// A sentence for each disk: chosen, or why not.
     pub(crate) disks: Vec<String>,
     /// What happens to the other disks at the first boot.
@@ -70,7 +73,7 @@ pub(crate) struct SystemDiskForecast {
     pub(crate) name: String,
     /// The data that would be lost; `None` if the disk holds none.
     pub(crate) holds: Option<String>,
-    /// The volume groups on the disk, which are stopped first.
+    /// The volume groups on the system disks, which are stopped first.
     pub(crate) groups: Vec<String>,
 }
 
@@ -185,6 +188,7 @@ impl ServerForecast {
             reinstall,
         );
 
+        let mut system_disks = system.iter().flat_map(SystemDiskForecast::of);
         let Hardware {
             vendor,
             product,
@@ -215,7 +219,8 @@ impl ServerForecast {
             name: entry.and_then(|entry| entry.name.clone()),
             master: master.transpose()?,
             unknown,
-            system: system.as_ref().map(SystemDiskForecast::of),
+            system: system_disks.next(),
+            second_system: system_disks.next(),
         })
     }
 }
@@ -225,7 +230,7 @@ fn plan_data_disks(
     platform: Platform,
     site: &Site,
     survey: &Survey,
-    system: &ChosenDisk,
+    system: &ChosenDisks,
 ) -> Vec<data_disks::PlannedDisk> {
     // An array or volume group that no longer runs then does not protect its disks, so none counts
     // as running.
@@ -235,7 +240,7 @@ fn plan_data_disks(
             sibling_disks: Vec::new(),
             ..disk
         };
-        if disk.name == system.disk.name {
+        if system.disks.iter().any(|chosen| chosen.name == disk.name) {
             Disk {
                 system: true,
                 partitions: Vec::new(),
@@ -247,8 +252,10 @@ fn plan_data_disks(
         }
     });
     let mut disks_at_boot: Vec<Disk> = disks_at_boot.collect();
-    if let Some(gib) = site.disks.system_volume_gib {
-        disks_at_boot.push(new_system_volume(&system.disk, gib));
+    if let Some(gib) = site.disks.system_volume_gib
+        && let [disk] = system.disks.as_slice()
+    {
+        disks_at_boot.push(new_system_volume(disk, gib));
     }
 
     let policy = DataDiskPolicy::new(
@@ -302,13 +309,13 @@ fn forecast_master(
     site_file: &str,
     hardware: &Hardware,
     hardware_id: &HardwareId,
-    system: &ChosenDisk,
+    system: &ChosenDisks,
 ) -> Result<MasterForecast> {
     let eligibility = eligibility(
         site,
         hardware_id,
         None,
-        &minimum::shortfalls(hardware, Some(system.disk.size)),
+        &minimum::shortfalls(hardware, system.disks.iter().map(|disk| disk.size).min()),
     )?;
     // The obstacles name the site file's path on a node.
     let obstacles = eligibility
@@ -338,13 +345,14 @@ fn forecast_nics(site: &Site, facts: &ServerFacts) -> Vec<NicForecast> {
 }
 
 impl SystemDiskForecast {
-    fn of(system: &ChosenDisk) -> Self {
-        Self {
-            path: system.disk.path.display().to_string(),
-            name: system.disk.describe(),
-            holds: system.content.describe().map(ToOwned::to_owned),
+    fn of(system: &ChosenDisks) -> impl Iterator<Item = Self> {
+        let disks = system.disks.iter().zip(&system.contents);
+        disks.map(|(disk, content)| Self {
+            path: disk.path.display().to_string(),
+            name: disk.describe(),
+            holds: content.describe().map(ToOwned::to_owned),
             groups: system.volume_groups.clone(),
-        }
+        })
     }
 }
 

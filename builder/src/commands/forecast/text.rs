@@ -21,8 +21,14 @@ fn summary_line(machine: &ServerForecast) -> String {
                 .map(|port| port.name.as_str())
                 .collect();
             let disks = if data == 1 { "disk" } else { "disks" };
+            let mirror = machine
+                .second_system
+                .as_ref()
+                .map_or(String::new(), |second| {
+                    format!(", mirrored on {}", second.name)
+                });
             format!(
-                "{}; {data} data {disks}; bond0 of {}; {}",
+                "{}{mirror}; {data} data {disks}; bond0 of {}; {}",
                 system.name,
                 names.join(", "),
                 describe_identity(machine)
@@ -63,7 +69,7 @@ fn full_report(machine: &ServerForecast) -> String {
     if let Some(refusal) = &machine.refusal {
         push_line(&mut text, format_args!("REFUSED   {refusal}"));
     }
-    if let Some(system) = &machine.system {
+    for system in machine.system.iter().chain(&machine.second_system) {
         let holds = system
             .holds
             .as_ref()
@@ -72,6 +78,8 @@ fn full_report(machine: &ServerForecast) -> String {
             &mut text,
             format_args!("system    ALL DATA ON {}{holds} WOULD BE LOST", system.name),
         );
+    }
+    if let Some(system) = &machine.system {
         for group in &system.groups {
             push_line(
                 &mut text,

@@ -4,7 +4,7 @@ use cias_machine::data_disks::{DiskVerdict, PlannedDisk};
 use cias_machine::facts::disks::Disk;
 use cias_machine::facts::signatures::{Signature, SignatureKind};
 use cias_machine::install::survey::Survey;
-use cias_machine::install::survey::forecast::ChosenDisk;
+use cias_machine::install::survey::forecast::ChosenDisks;
 use cias_platform::installer::Installer;
 use cias_site::DiskFilter;
 
@@ -13,7 +13,7 @@ pub(crate) fn list(
     installer: &dyn Installer,
     survey: &Survey,
     filter: &DiskFilter,
-    system: Option<&ChosenDisk>,
+    system: Option<&ChosenDisks>,
     data: &[PlannedDisk],
     reinstall: bool,
 ) -> Vec<String> {
@@ -36,7 +36,7 @@ pub(crate) fn list(
         );
     }
 
-    if let Some(path) = &filter.path {
+    for path in filter.paths() {
         sentences.push(format!(
             "install.disk.path wants {path}, and such a name may mean another disk at each boot: \
              install.disk.serial does not"
@@ -70,7 +70,8 @@ pub(crate) fn list(
 
     if !reinstall && let Some(system) = system {
         for (name, content) in &survey.installer.inspections {
-            if *name != system.disk.name && !content.installations.is_empty() {
+            let is_chosen = system.disks.iter().any(|disk| disk.name == *name);
+            if !is_chosen && !content.installations.is_empty() {
                 sentences.push(format!(
                     "/dev/{name} carries {}: an ISO of that very build refuses to install again",
                     content.describe().unwrap_or_default()

@@ -9,7 +9,7 @@ use cias_host::interrupt::Interrupt;
 use cias_host::outcome::ErrorClass;
 use cias_platform::installer;
 use cias_site::ceph::CephRelease;
-use cias_site::{Network, ProxmoxConfig, ProxmoxVersion, values};
+use cias_site::{Network, ProxmoxConfig, ProxmoxVersion, SystemFilesystem, values};
 
 use super::admin_networks;
 use super::args::InitArgs;
@@ -77,6 +77,7 @@ pub(crate) struct SiteAnswers {
     pub(crate) version: Option<ProxmoxVersion>,
     pub(crate) addresses: SiteAddresses,
     pub(crate) names: NameAnswers,
+    pub(crate) filesystem: SystemFilesystem,
     pub(crate) system_disk: SystemDiskRule,
     pub(crate) erases_data: bool,
     pub(crate) storage: SharedStorage,
@@ -132,13 +133,9 @@ pub(crate) fn collect_answers(
     })?;
     let mut addresses = resolve_network(&questions, args)?;
     let cluster_names = args.names.resolve(&questions, &mut addresses)?;
-    let system_disk = questions.answer(
-        &SYSTEM_DISK_QUESTION,
-        args.system_disk.as_deref(),
-        SystemDiskRule::parse,
-    )?;
+    let (filesystem, system_disk) = resolve_system_disk(&questions, args, target)?;
     let erases_data = system_disk.resolve_consent(&questions, args.erase_data.as_deref())?;
-    let (storage, backup_storage) = resolve_storages(&questions, args, target)?;
+    let (storage, backup_storage) = resolve_storages(&questions, args, filesystem, target)?;
     let repository = resolve_repository(&questions, args, &storage, target)?;
     let timezone = questions.answer(&TIMEZONE_QUESTION, args.timezone.as_deref(), |text| {
         names.timezone(text)
@@ -175,6 +172,7 @@ pub(crate) fn collect_answers(
         version,
         addresses,
         names: cluster_names,
+        filesystem,
         system_disk,
         erases_data,
         ceph_release: choose_ceph_release(args, &storage)?,
@@ -248,10 +246,41 @@ fn parse_domain(text: &str, target: &SiteTarget) -> Result<String, String> {
     }
 }
 
+/// Only Proxmox VE 9 has a choice of file systems.
+fn resolve_system_disk(
+    questions: &Prompter,
+    args: &InitArgs,
+    target: &SiteTarget,
+) -> Result<(SystemFilesystem, SystemDiskRule)> {
+    let version = target.family.platform().site_version();
+    let filesystem = if version == ProxmoxVersion::Pve9 {
+        questions.answer(
+            &disk::FILESYSTEM_QUESTION,
+            args.filesystem.as_deref(),
+            |text| disk::parse_filesystem(text, version),
+        )?
+    } else {
+        SystemFilesystem::Ext4
+    };
+
+    let given = args.system_disk.as_deref();
+    let rule = if filesystem.is_mirror() {
+        questions.answer(
+            &disk::MIRROR_QUESTION,
+            given,
+            SystemDiskRule::parse_for_mirror,
+        )?
+    } else {
+        questions.answer(&SYSTEM_DISK_QUESTION, given, SystemDiskRule::parse)?
+    };
+    Ok((filesystem, rule))
+}
+
 /// The shared storage, and the one for backups. Only a site with Ceph is asked for the second.
 fn resolve_storages(
     questions: &Prompter,
     args: &InitArgs,
+    filesystem: SystemFilesystem,
     target: &SiteTarget,
 ) -> Result<(SharedStorage, Option<NfsExport>)> {
     let wants_gateway = args.gateway_vm.kind.as_ref().is_some_and(|it| it != "none");
@@ -259,6 +288,9 @@ fn resolve_storages(
         let storage = SharedStorage::parse(text, target.family.platform().site_version())?;
         if storage.is_ceph() && wants_gateway {
             return Err("another kind, because the gateway VM is backed up to MooseFS".to_owned());
+        }
+        if filesystem.is_zfs() && matches!(storage, SharedStorage::SystemVolume { .. }) {
+            return Err("another kind, because system-disk needs --filesystem ext4".to_owned());
         }
         Ok(storage)
     })?;
@@ -312,9 +344,21 @@ fn validate_options(args: &InitArgs, target: &SiteTarget) -> Result<()> {
     login_keys::resolve(&Prompter::Unattended, args.ssh_key.as_deref(), target)?;
     DOMAIN_QUESTION.validate(args.domain.as_deref(), |text| parse_domain(text, target))?;
     GATEWAY_QUESTION.validate(args.gateway.as_deref(), SiteAddresses::for_gateway)?;
-    SYSTEM_DISK_QUESTION.validate(args.system_disk.as_deref(), SystemDiskRule::parse)?;
+    let filesystem = Prompter::Unattended.answer(
+        &disk::FILESYSTEM_QUESTION,
+        args.filesystem.as_deref(),
+        |text| disk::parse_filesystem(text, target.family.platform().site_version()),
+    )?;
+    SYSTEM_DISK_QUESTION.validate(args.system_disk.as_deref(), |text| {
+        if filesystem.is_mirror() {
+            SystemDiskRule::parse_for_mirror(text)
+        } else {
+            // A person may still choose a mirror.
+            SystemDiskRule::parse_for_mirror(text).or_else(|_| SystemDiskRule::parse(text))
+        }
+    })?;
     disk::ERASE_DATA_QUESTION.validate(args.erase_data.as_deref(), parse_yes_no)?;
-    let (storage, _) = resolve_storages(&Prompter::Unattended, args, target)?;
+    let (storage, _) = resolve_storages(&Prompter::Unattended, args, filesystem, target)?;
     resolve_repository(&Prompter::Unattended, args, &storage, target)?;
     args.names.validate()?;
     TIMEZONE_QUESTION.validate(args.timezone.as_deref(), |text| names.timezone(text))?;

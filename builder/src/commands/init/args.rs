@@ -62,12 +62,21 @@ pub struct InitArgs {
     /// Names and addresses.
     #[command(flatten)]
     pub(crate) names: NameArgs,
+    /// The system's file system: ext4, zfs or zfs-mirror [default: ext4]
+    ///
+    /// With zfs-mirror each server erases two disks of the same size, and survives the failure of
+    /// either. ZFS needs Proxmox VE 9.
+    #[arg(long, value_name = "KIND")]
+    pub(crate) filesystem: Option<String>,
     /// The disk that each server erases for its system [default: smallest]
     ///
     /// One of smallest, largest, first, only (stop if several would do), a path such as /dev/sda,
     /// model=PATTERN, serial=NUMBER or wwn=NAME. An operating system on that disk is lost. A disk
     /// that has data and no operating system is only taken if serial or wwn names it, or with
     /// --erase-data.
+    ///
+    /// For a mirror the rule must leave two disks. Give two paths, numbers or names with a comma
+    /// between them, such as /dev/sda,/dev/sdb or serial=A1,B2.
     #[arg(long, value_name = "RULE")]
     pub system_disk: Option<String>,
     /// Erase the system disk whatever it holds: yes or no [default: no]

@@ -1,11 +1,10 @@
-//! The rule by which each server of a new site chooses its system disk.
+//! The file system of a new site, and the rule by which each server chooses its system disk.
 
 use anyhow::Result;
-use cias_site::values;
-use toml_edit::Value;
+use cias_site::{ProxmoxVersion, SystemFilesystem, values};
 
 use super::questions::{InitQuestion, Prompter, parse_yes_no};
-use super::template::replace_line;
+use super::template::set_in_section;
 
 /// The default rule. It lets a server with an SSD and larger data disks install. Like every rule
 /// but `serial` and `wwn`, it takes a disk with data and no operating system only with consent.
@@ -29,16 +28,49 @@ Erase the chosen disk whatever it holds? yes or no",
 const VALID_RULES: &str = "smallest, largest, first, only, a path such as /dev/sda, model=PATTERN, \
                       serial=NUMBER or wwn=NAME";
 
-/// The section of the site file that holds the rule.
-const DISK_SECTION: &str = "[install.disk]\n";
+pub(crate) const FILESYSTEM_QUESTION: InitQuestion = InitQuestion {
+    option: "--filesystem",
+    prompt: "\
+The system can be installed in three ways.
+  ext4        on one disk, or on a volume of a RAID controller
+  zfs         on one disk, with checksums and compression; takes a tenth of the memory
+  zfs-mirror  likewise on two disks of the same size, either of which may fail
+Which file system?",
+    default: Some("ext4"),
+};
+
+pub(crate) const MIRROR_QUESTION: InitQuestion = InitQuestion {
+    option: "--system-disk",
+    prompt: "\
+Each server erases two disks for its system; an operating system on them is lost.
+Which two? smallest, largest, first, only (stop if there are more), /dev/sdX,/dev/sdY,
+model=PATTERN, serial=NUMBER,NUMBER or wwn=NAME,NAME",
+    default: Some(DEFAULT_RULE),
+};
+
+/// Parses an answer or the value of `--filesystem`. The error says what is wanted.
+pub(crate) fn parse_filesystem(
+    text: &str,
+    version: ProxmoxVersion,
+) -> Result<SystemFilesystem, String> {
+    match SystemFilesystem::parse(text)? {
+        SystemFilesystem::Ext3 => Err("ext4 (ext3 can lose what was synced)".to_owned()),
+        filesystem if filesystem.is_zfs() && version != ProxmoxVersion::Pve9 => {
+            Err("ext4 (Proxmox VE 3.2 has no ZFS)".to_owned())
+        }
+        filesystem => Ok(filesystem),
+    }
+}
 
 /// A rule for the system disk.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum SystemDiskRule {
-    /// The server must have exactly one suitable disk.
+    /// The server must have exactly one suitable disk, or two for a mirror.
     Only,
     /// A key of `[install.disk]`, and its value.
     Filter(&'static str, String),
+    /// Such a key, and its value for each disk of a mirror.
+    Pair(&'static str, String, String),
 }
 
 impl SystemDiskRule {
@@ -62,6 +94,41 @@ impl SystemDiskRule {
         Ok(Self::Filter(key, value))
     }
 
+    /// As [`Self::parse`], for a rule that must leave two disks.
+    pub(crate) fn parse_for_mirror(text: &str) -> Result<Self, String> {
+        let wanted = || "two different disks, such as /dev/sda,/dev/sdb or serial=A1,B2".to_owned();
+        let Some((first, second)) = text.split_once(',').filter(|_| !text.starts_with("model="))
+        else {
+            return match Self::parse(text)? {
+                Self::Filter("path" | "serial" | "wwn", value)
+                    if !values::is_disk_pattern(&value) =>
+                {
+                    Err(wanted())
+                }
+                rule => Ok(rule),
+            };
+        };
+
+        let Self::Filter(key @ ("path" | "serial" | "wwn"), first) = Self::parse(first.trim())?
+        else {
+            return Err(wanted());
+        };
+        let prefix = if key == "path" {
+            String::new()
+        } else {
+            format!("{key}=")
+        };
+        let second = second.trim().trim_start_matches(&prefix);
+        match Self::parse(&format!("{prefix}{second}"))? {
+            Self::Filter(other_key, second)
+                if other_key == key && second != first && !second.contains(',') =>
+            {
+                Ok(Self::Pair(key, first, second))
+            }
+            _ => Err(wanted()),
+        }
+    }
+
     /// Whether the user consents to erasing data. Nobody is asked if the rule names the disk by its
     /// own number, since that disk is erased anyway.
     pub(crate) fn resolve_consent(
@@ -69,7 +136,12 @@ impl SystemDiskRule {
         questions: &Prompter,
         given: Option<&str>,
     ) -> Result<bool> {
-        if given.is_none() && matches!(self, Self::Filter("serial" | "wwn", _)) {
+        if given.is_none()
+            && matches!(
+                self,
+                Self::Filter("serial" | "wwn", _) | Self::Pair("serial" | "wwn", ..)
+            )
+        {
             return Ok(false);
         }
         questions.answer(&ERASE_DATA_QUESTION, given, parse_yes_no)
@@ -77,13 +149,13 @@ impl SystemDiskRule {
 
     /// Replaces the example in the site file `site` with this rule.
     pub(crate) fn apply_to(&self, site: &str) -> String {
-        let (Self::Filter(key, value), Some((head, section))) =
-            (self, site.split_once(DISK_SECTION))
-        else {
-            return site.to_owned();
-        };
-        let line = format!("{key} = {}", Value::from(value));
-        let section = replace_line(section, &format!("#~ {key} = "), &line);
-        [head, DISK_SECTION, &section].concat()
+        match self {
+            Self::Only => site.to_owned(),
+            Self::Filter(key, value) => set_in_section(site, "install.disk", key, value),
+            Self::Pair(key, first, second) => {
+                let site = set_in_section(site, "install.disk", key, first);
+                set_in_section(&site, "install.disk", &format!("second_{key}"), second)
+            }
+        }
     }
 }

@@ -134,9 +134,9 @@ fn site_template(given: &SiteAnswers) -> String {
     if let Some(version) = given.version {
         site = set_in_section(&site, "proxmox", "version", version.number());
     }
-    // The ext3 driver of Proxmox VE 3.2 can lose what was synced. Proxmox VE 9 always gets ext4.
-    if given.version != Some(ProxmoxVersion::Pve9) {
-        site = set_in_section(&site, "install", "filesystem", "ext4");
+    // The ext3 driver of Proxmox VE 3.2 can lose what was synced. Proxmox VE 9 never gets ext3.
+    if given.version != Some(ProxmoxVersion::Pve9) || given.filesystem.is_zfs() {
+        site = set_in_section(&site, "install", "filesystem", given.filesystem.name());
     }
     if let Some(repository) = &given.repository {
         site = set_in_section(&site, "proxmox", "repository", repository);
@@ -192,6 +192,7 @@ mod tests {
             repository: None,
             imported: Vec::new(),
             is_short: false,
+            filesystem: cias_site::SystemFilesystem::Ext4,
             system_disk: SystemDiskRule::parse(disk::DEFAULT_RULE).unwrap(),
             erases_data: false,
             timezone: "Europe/Berlin".into(),
@@ -222,7 +223,7 @@ mod tests {
             };
             let site = cias_site::from_text(&render(&given, None).unwrap().0).unwrap();
             assert_eq!(site.moosefs.goal, copies);
-            assert_eq!(site.install.filesystem, "ext4");
+            assert_eq!(site.install.filesystem.name(), "ext4");
         }
         for wrong in ["none,copies=3", "nfs=nas:/a,copies=3", "disks,copies=1"] {
             assert!(

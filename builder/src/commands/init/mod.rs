@@ -55,7 +55,7 @@ pub fn run(args: &mut InitArgs) -> Result<()> {
 
     let (target, version) = choose_target(args)?;
     let (imported, import_notes) = match args.from.clone() {
-        Some(path) => import::import(&path, args, &target.names)?,
+        Some(path) => import::import(&path, args, &target)?,
         None => (Vec::new(), Vec::new()),
     };
     for note in &import_notes {
@@ -107,6 +107,10 @@ pub fn run(args: &mut InitArgs) -> Result<()> {
 
 /// What the site is made for, and its `proxmox.version`. An assumed version is not recorded.
 fn choose_target(args: &InitArgs) -> Result<(SiteTarget, Option<ProxmoxVersion>)> {
+    let wants_zfs = args
+        .filesystem
+        .as_ref()
+        .is_some_and(|it| it.starts_with("zfs"));
     let target = if let Some(iso) = &args.iso {
         SiteTarget::of(&IsoImage::open(iso)?, iso)?
     } else if let Some(text) = &args.proxmox_version {
@@ -115,7 +119,7 @@ fn choose_target(args: &InitArgs) -> Result<(SiteTarget, Option<ProxmoxVersion>)
             text,
             ProxmoxVersion::parse,
         )?)
-    } else if args.from.is_some() || args.shared_storage.as_deref() == Some("ceph") {
+    } else if args.from.is_some() || wants_zfs || args.shared_storage.as_deref() == Some("ceph") {
         SiteTarget::of_version(ProxmoxVersion::Pve9)
     } else {
         return Ok((SiteTarget::assume("--proxmox-version 9"), None));

@@ -68,7 +68,7 @@ impl Family for Pve3Family {
     }
 
     fn system_filesystem<'a>(&self, site: &'a Site) -> &'a str {
-        &site.install.filesystem
+        site.install.filesystem.name()
     }
 
     fn fencer(&self) -> NodeFencer {

@@ -148,8 +148,13 @@ impl Family for Pve9Family {
     }
 
     /// The answer file knows no ext3.
-    fn system_filesystem<'a>(&self, _: &'a Site) -> &'a str {
-        "ext4"
+    fn system_filesystem<'a>(&self, site: &'a Site) -> &'a str {
+        let filesystem = site.install.filesystem;
+        if filesystem.is_zfs() {
+            filesystem.name()
+        } else {
+            "ext4"
+        }
     }
 
     fn fencer(&self) -> NodeFencer {

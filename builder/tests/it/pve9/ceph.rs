@@ -72,7 +72,7 @@ fn init_explains_the_choice_and_asks_for_backups_but_not_for_a_gateway() {
          --timezone UTC --keyboard de --auto-remove never --auto-power-off ups --auto-reset yes"
     );
     let mut terminal = Terminal::of(dir.path(), &line);
-    for answer in ["ceph\r", "nas\r", "nfs=nas:/pve\r", "\r"] {
+    for answer in ["zfs-mirror\r", "ceph\r", "nas\r", "nfs=nas:/pve\r", "\r"] {
         terminal.answer("]: ", answer);
     }
     terminal.answer("(yes/no) ", "yes\r");
@@ -83,7 +83,7 @@ fn init_explains_the_choice_and_asks_for_backups_but_not_for_a_gateway() {
         assert!(seen.contains(wanted), "{wanted} in {seen}");
     }
     let site = cias_site::load(&dir.path().join("site.toml")).unwrap().site;
-    assert!(site.ceph.enable);
+    assert!(site.ceph.enable && site.install.filesystem.is_mirror());
     assert_eq!(site.storage[0].options["server"], "nas");
 }
 

@@ -19,7 +19,6 @@ function fake_linux { echo "<linux $*>"; }
 function fake_initrd { echo "<initrd $*>"; reboot; }
 function fake_chainloader { echo "<chainloader $root $1>"; [ "$1" != "$refused" ]; }
 function fake_configfile { echo "<configfile $1>"; reboot; }
-set root=hd0
 "#;
 
 /// A built ISO in a server with two more disks.
@@ -90,11 +89,17 @@ impl Server {
     /// What GRUB starts by itself, or after a person has chosen the entry with the index `choice`.
     fn boot(&self, settings: &str, choice: Option<u32>) -> Vec<String> {
         let choice = choice.map_or(String::new(), |index| format!("set default={index}\n"));
-        let config = format!(
-            "{STAND_INS}{settings}\n{}{choice}set timeout=0\n",
-            self.menu
-        );
-        let devices = "(hd0) out.iso\n(hd1) data.img\n(hd2) system.img\n(fd0) root.img\n";
+        self.run(
+            "hd0",
+            &format!("{settings}\n{}{choice}set timeout=0\n", self.menu),
+        )
+    }
+
+    /// The replaced commands that `script` calls, with the ISO in the drive `media`.
+    fn run(&self, media: &str, script: &str) -> Vec<String> {
+        let config = format!("{STAND_INS}set root={media}\n{script}");
+        let devices =
+            format!("({media}) out.iso\n(hd1) data.img\n(hd2) system.img\n(fd0) root.img\n");
         common::put(self.bench.path(), "grub.cfg", 0o644, config.as_bytes());
         common::put(self.bench.path(), "device.map", 0o644, devices.as_bytes());
 
@@ -188,4 +193,54 @@ fn the_user_s_kernel_arguments_stay_text_and_the_build_says_that_they_are_inheri
         output.status.code() == Some(3) && error.contains("at most 1900"),
         "{error}"
     );
+}
+
+/// The boot check for a network boot, from its template, up to where it asks for an installation.
+fn network_boot_check(template: &str) -> String {
+    let (check, _) = template
+        .split_once("# A kernel without")
+        .unwrap_or((template, ""));
+    let values = serde_json::json!({
+        "marker": "cias-installed-", "build_id": "1", "serial": null, "server": "", "installed_signal_file": "",
+    });
+    let script = cias_host::render::render("check", check, values).unwrap();
+    script
+        .replace(" chainloader ", " fake_chainloader ")
+        .replace(" boot", " reboot")
+        .replace(" source ", " true ")
+        + "\nreboot\n"
+}
+
+#[test]
+fn either_half_of_a_mirror_is_started_from_cd_usb_and_the_network() {
+    let server = Server::new();
+    let menu = |firmware: &str| format!("{firmware}\n{}set timeout=0\n", server.menu);
+    let pxe_uefi = network_boot_check(include_str!(
+        "../../../../overlay/templates/pxe-check-uefi.cfg.j2"
+    ));
+    let pxe_bios = network_boot_check(include_str!(
+        "../../../../overlay/templates/pxe-guard.cfg.j2"
+    ));
+
+    let loader = "EFI/BOOT/BOOTX64.EFI";
+    let marked: &[&str] = &[MARKER, loader];
+    let replaced: &[&str] = &[loader];
+    let blank: &[&str] = &[];
+    for (first, second, disk) in [
+        (marked, blank, "hd1"),
+        (blank, marked, "hd2"),
+        (replaced, marked, "hd2"),
+    ] {
+        server.make_disk("data.img", first);
+        server.make_disk("system.img", second);
+        let by_uefi = format!("chainloader {disk},msdos2 ({disk},msdos2)/{loader}");
+        let by_bios = format!("chainloader {disk} +1");
+
+        for media in ["cd0", "hd0"] {
+            assert_eq!(server.run(media, &menu(UEFI)), [&*by_uefi]);
+            assert_eq!(server.run(media, &menu(BIOS)), [&*by_bios]);
+        }
+        assert_eq!(server.run("cd0", &pxe_uefi), [by_uefi]);
+        assert_eq!(server.run("cd0", &pxe_bios), [by_bios]);
+    }
 }

@@ -172,6 +172,7 @@ fn the_questions_for_proxmox_ve_9_name_the_price_of_its_ha() {
         "[192.0.2.254]: ",
         "[pve1]: ",
         "[DLLL-CIAS]: ",
+        "[ext4]: ",
         "holds? yes or no [no]: ",
         "[disks]: ",
         "[no-subscription]: ",

@@ -54,8 +54,9 @@ fn each_answer_file_imports_and_what_is_left_out_is_listed() {
         (
             "zfs-one-disk",
             "pve02.example.com",
-            "network disk-setup.filesystem disk-setup.zfs.raid first-boot.source",
+            "network first-boot.source",
         ),
+        ("zfs-mirror", "pve01.lan", "network"),
         (
             "webhook",
             "oak1.example.com",
@@ -91,6 +92,7 @@ fn the_values_reach_the_site() {
 
     let (site, _) = import(&answer_file("zfs-one-disk"), "");
     assert_eq!(site.install.size_gib("hdsize"), Some(200));
+    assert_eq!(site.install.filesystem.name(), "zfs");
     assert_eq!(site.install.disk.model.unwrap(), "EXAMPLE?SSD*");
 }
 
@@ -150,5 +152,32 @@ fn a_file_in_the_wrong_place_is_recognised_and_its_password_is_not_shown() {
             "{errors}"
         );
         assert!(!dir.path().join("site.toml").exists());
+    }
+}
+
+#[test]
+fn a_mirror_is_imported_with_its_options_and_other_layouts_are_not() {
+    let mirror = answer_file("zfs-mirror");
+    let install = import(&mirror, "").0.install;
+    assert!(install.filesystem.is_mirror());
+    assert_eq!(install.disk.paths(), ["/dev/sda", "/dev/sdb"]);
+    assert_eq!(
+        serde_json::json!(install.zfs),
+        serde_json::json!({"ashift": 12, "compress": "lz4", "checksum": "on", "copies": 2, "arc_max_mib": 2048})
+    );
+
+    for (answer, options, left_out) in [
+        (mirror.replace("RAID1", "raidz-1"), "", "filesystem"),
+        (mirror.replace("zfs", "btrfs"), "", "filesystem"),
+        (mirror.replace("RAID1", "raid0"), "", "disk-list"),
+        (mirror.replace("\"sdb\"", "'sdb', 'sdc'"), "", "disk-list"),
+        (mirror.clone(), "--filesystem ext4", "zfs.ashift"),
+    ] {
+        let (site, notes) = import(&answer, options);
+        assert!(
+            notes.contains(&format!("disk-setup.{left_out}")),
+            "{notes:?}"
+        );
+        assert_eq!(site.install.disk, DiskFilter::default(), "{answer}");
     }
 }

@@ -9,6 +9,7 @@ mod init;
 mod plan;
 mod platform;
 mod values;
+mod zfs;
 
 use std::path::Path;
 use std::process::{Command, Output};

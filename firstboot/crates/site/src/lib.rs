@@ -36,6 +36,7 @@ mod source;
 mod status_page;
 pub mod storage;
 mod syntax;
+mod system_filesystem;
 pub mod tables;
 mod validate;
 pub mod values;
@@ -62,6 +63,7 @@ pub use range::AddressRange;
 use serde::Serialize;
 pub use shown::{Disclosure, describe_value, escape_invisible};
 pub use status_page::{STATUS_PAGE_PORT, StatusPageConfig};
+pub use system_filesystem::{SystemFilesystem, ZfsOptions};
 pub use values::{InterfaceAddress, Network};
 
 /// The most nodes that a cluster can have: Proxmox VE's daemons `fenced` and `dlm_controld` break
@@ -309,8 +311,9 @@ pub struct RoleConfig {
 pub struct InstallConfig {
     /// Whether the user has accepted Proxmox's licence.
     pub accept_eula: bool,
-    /// `ext3` or `ext4`.
-    pub filesystem: String,
+    pub filesystem: SystemFilesystem,
+    #[serde(skip_serializing_if = "ZfsOptions::is_empty")]
+    pub zfs: ZfsOptions,
     /// Sizes in GiB for the installer's kernel command line: hdsize, swapsize, maxroot, minfree,
     /// maxvz.
     pub sizes: Vec<(String, u32)>,
@@ -340,6 +343,15 @@ pub struct DiskFilter {
     pub serial: Option<String>,
     /// The disk's world wide name.
     pub wwn: Option<String>,
+    /// What the other disk of a mirror has instead of `path`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub second_path: Option<String>,
+    /// What the other disk of a mirror has instead of `serial`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub second_serial: Option<String>,
+    /// What the other disk of a mirror has instead of `wwn`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub second_wwn: Option<String>,
     /// A pattern with `*` and `?`.
     pub model: Option<String>,
     pub min_gib: Option<u32>,
@@ -352,6 +364,21 @@ pub struct DiskFilter {
 }
 
 impl DiskFilter {
+    /// The paths of which a system disk must have one, unless there are none.
+    pub fn paths(&self) -> Vec<&str> {
+        given_values([&self.path, &self.second_path])
+    }
+
+    /// The serial numbers of which a system disk must have one, unless there are none.
+    pub fn serials(&self) -> Vec<&str> {
+        given_values([&self.serial, &self.second_serial])
+    }
+
+    /// The world wide names of which a system disk must have one, unless there are none.
+    pub fn wwns(&self) -> Vec<&str> {
+        given_values([&self.wwn, &self.second_wwn])
+    }
+
     /// Whether nothing says which of several disks is meant.
     pub fn has_no_rule(&self) -> bool {
         let without_rule = Self {
@@ -360,6 +387,10 @@ impl DiskFilter {
         };
         *self == without_rule
     }
+}
+
+fn given_values(keys: [&Option<String>; 2]) -> Vec<&str> {
+    keys.into_iter().flatten().map(String::as_str).collect()
 }
 
 /// `[disks]`: the data disks.

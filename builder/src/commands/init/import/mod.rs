@@ -16,12 +16,13 @@ use super::args::InitArgs;
 use super::names::NodeNames;
 use super::network::SiteAddresses;
 use super::questions::hash_password;
+use crate::source::site_fit::SiteTarget;
 
 /// The shortest password that both Proxmox's installer and `init` accept.
 const MIN_PASSWORD_BYTES: usize = 8;
 
 /// What to do about a key that a site lacks, by the start of the key.
-const ADVICE: [(&str, &str); 8] = [
+const ADVICE: [(&str, &str); 9] = [
     ("global.fqdn.", "the names come from --names"),
     (
         "global.subscription-key",
@@ -35,8 +36,18 @@ const ADVICE: [(&str, &str); 8] = [
         "disk-setup.filter.",
         "[install.disk] has no such filter, so ANOTHER DISK may be erased: check with `match`",
     ),
-    ("disk-setup.zfs.", "the system gets ext4 on one disk"),
-    ("disk-setup.btrfs.", "the system gets ext4 on one disk"),
+    (
+        "disk-setup.lvm.",
+        "the site's file system has no such setting",
+    ),
+    (
+        "disk-setup.zfs.",
+        "the site's file system has no such setting",
+    ),
+    (
+        "disk-setup.btrfs.",
+        "the site's file system has no such setting",
+    ),
     (
         "first-boot.",
         "save the script beside the site file, and name it in a [[hook]]",
@@ -65,7 +76,7 @@ struct Importer<'a> {
 pub(super) fn import(
     path: &Path,
     args: &mut InitArgs,
-    known: &KnownNames,
+    target: &SiteTarget,
 ) -> Result<(Vec<ImportedKey>, Vec<ImportNote>)> {
     let mut importer = Importer {
         file: AnswerFile::read(path)?,
@@ -73,11 +84,12 @@ pub(super) fn import(
         keys: Vec::new(),
     };
     importer.import_host_name();
-    importer.import_settings(known);
+    importer.import_settings(&target.names);
     importer.import_login()?;
     importer.import_network();
-    importer.import_system_disk();
-    importer.import_layout();
+    let filesystem = importer.import_filesystem(target.family.platform().site_version());
+    importer.import_system_disk(filesystem);
+    importer.import_layout(filesystem);
     Ok((importer.keys, importer.file.into_notes(advice_for)))
 }
 

@@ -42,3 +42,25 @@ pub(super) fn find_boot_loader(
     }
     Ok(None)
 }
+
+/// Whether `proxmox-boot-tool` has copied a kernel to the ESP `partition`: to the top for GRUB, or
+/// into a directory of its version for systemd-boot.
+pub(super) fn has_kernel(root: &Sysroot, partition: &Partition) -> io::Result<bool> {
+    let device = File::open(root.path(&partition.path.to_string_lossy()))?;
+    let Some(mut file_system) = FatReader::open(device)? else {
+        return Ok(false);
+    };
+
+    let mut names = file_system.list_directory("")?.unwrap_or_default();
+    for version in file_system
+        .list_directory("EFI/proxmox")?
+        .unwrap_or_default()
+    {
+        names.extend(
+            file_system
+                .list_directory(&format!("EFI/proxmox/{version}"))?
+                .unwrap_or_default(),
+        );
+    }
+    Ok(names.iter().any(|name| name.starts_with("vmlinuz-")))
+}

@@ -7,7 +7,7 @@ use anyhow::Result;
 use cias_host::files;
 use cias_host::runner::Command;
 use cias_host::system::System;
-use cias_site::Site;
+use cias_site::{Site, SystemFilesystem};
 
 use super::preinstall::WORK_DIR;
 use super::system_volume::installer_sizes;
@@ -33,8 +33,8 @@ const KERNEL_NAME: &str = "linux26";
 fn with_site_args(line: &str, site: &Site) -> String {
     let install = &site.install;
     let mut args = vec![line.trim_end().to_owned()];
-    if install.filesystem != "ext3" {
-        args.push(install.filesystem.clone());
+    if install.filesystem == SystemFilesystem::Ext4 {
+        args.push(install.filesystem.name().to_owned());
     }
     for (name, gib) in installer_sizes(site) {
         args.push(format!("{name}={gib}"));

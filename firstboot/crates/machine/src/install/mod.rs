@@ -7,6 +7,7 @@ mod kernel_cmdline;
 pub mod netboot;
 pub mod postinstall;
 pub mod preinstall;
+mod root_pool;
 pub mod site_check;
 mod storage_check;
 pub mod survey;

@@ -63,7 +63,7 @@ impl Default for PostinstallOptions {
 /// The marker of a finished installation.
 #[derive(Debug)]
 pub struct MarkerFile {
-    name: String,
+    pub(super) name: String,
     text: String,
 }
 

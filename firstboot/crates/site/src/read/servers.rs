@@ -7,7 +7,7 @@ use crate::reader::TableReader;
 use crate::shown::Disclosure;
 use crate::{
     AddressRange, DataFilesystem, DiskFilter, DisksConfig, InstallConfig, MachineEntry, NasConfig,
-    NodesConfig, SYSTEM_VOLUME_GIB, ports, values,
+    NodesConfig, SYSTEM_VOLUME_GIB, SystemFilesystem, ZfsOptions, ports, values,
 };
 
 /// The largest size of a disk that a file may name, in GiB.
@@ -107,10 +107,11 @@ pub(super) fn install(section: &TableReader) -> InstallConfig {
     let install = InstallConfig {
         accept_eula: accepted == Some(true),
         sizes: sizes.collect(),
-        filesystem: section.text_or_default("filesystem", values::one_of(&["ext3", "ext4"])),
+        filesystem: section.text_or_default("filesystem", SystemFilesystem::parse),
         disk: disk_filter(&section.section("disk")),
         countdown: section.number_or_default("countdown", 0..=600),
         power_off: section.flag_or_default("power_off"),
+        zfs: ZfsOptions::read(&section.section("zfs")),
     };
     section.finish();
     install
@@ -131,6 +132,9 @@ fn disk_filter(section: &TableReader) -> DiskFilter {
         max_gib: gib("max_gib"),
         pick: section.text("pick", values::one_of(&["smallest", "largest", "first"])),
         erase_data: section.flag("erase_data").unwrap_or_default(),
+        second_path: section.text("second_path", values::disk_path),
+        second_serial: section.text("second_serial", values::single_line),
+        second_wwn: section.text("second_wwn", values::world_wide_name),
     };
 
     if let (Some(min), Some(max)) = (filter.min_gib, filter.max_gib)

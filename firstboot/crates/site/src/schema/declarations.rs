@@ -200,6 +200,12 @@ pub static SITE_KEYS: &[SiteKey] = &[
     key("nodes.machine.install.disk.erase_data", AtNextUse,
         "like `install.disk.erase_data`, which an entry with its own rule does not inherit")
         .since("0.4.0"),
+    key("nodes.machine.install.disk.second_path", AtNextUse, "like `install.disk.second_path`")
+        .since("0.4.0"),
+    key("nodes.machine.install.disk.second_serial", AtNextUse, "like `install.disk.second_serial`")
+        .since("0.4.0"),
+    key("nodes.machine.install.disk.second_wwn", AtNextUse, "like `install.disk.second_wwn`")
+        .since("0.4.0"),
 
     key("role.priority", AtOnce,
         "priority to become Master; 0 means never, and \"auto\" is 50 if the hardware is \
@@ -278,7 +284,8 @@ pub static SITE_KEYS: &[SiteKey] = &[
          `local-lvm`, and 0 means none")
         .reported_as("install.sizes"),
     key("install.filesystem", AtInstallation,
-        "file system of the system disk on Proxmox VE 3.2; on 9 it is always ext4")
+        "file system of the system disk. Proxmox VE 9 gets ext4 in place of ext3, and can have \
+         [ZFS on one disk or on a mirror of two](../how-to/install-on-zfs.md)")
         .with_default(Text("ext3")),
     key("install.countdown", AtInstallation,
         "seconds during which a key press cancels the installation")
@@ -289,7 +296,7 @@ pub static SITE_KEYS: &[SiteKey] = &[
 
     key("install.disk.path", AtInstallation,
         "path of the system disk, with `*` and `?` as wildcards; together, the keys of this \
-         section must leave exactly one disk"),
+         section must leave exactly one disk, or two for a mirror"),
     key("install.disk.serial", AtInstallation, "serial number of the system disk"),
     key("install.disk.wwn", AtInstallation, "world wide name of the system disk"),
     key("install.disk.model", AtInstallation,
@@ -302,6 +309,28 @@ pub static SITE_KEYS: &[SiteKey] = &[
         "whether the system disk is erased even if it holds data or an unknown system; data disks \
          of CIAS stay protected")
         .with_default(Flag(false)).since("0.4.0"),
+    key("install.disk.second_path", AtInstallation, "`path` of the other disk of a mirror")
+        .since("0.4.0"),
+    key("install.disk.second_serial", AtInstallation, "`serial` of the other disk of a mirror")
+        .since("0.4.0"),
+    key("install.disk.second_wwn", AtInstallation, "`wwn` of the other disk of a mirror")
+        .since("0.4.0"),
+
+    key("install.zfs.ashift", AtInstallation,
+        "the pool's sector size as a power of two; Proxmox chooses 12, which is 4 KiB")
+        .since("0.4.0"),
+    key("install.zfs.compress", AtInstallation,
+        "compression; Proxmox chooses `on`")
+        .since("0.4.0"),
+    key("install.zfs.checksum", AtInstallation,
+        "checksum algorithm; Proxmox chooses `on`")
+        .since("0.4.0"),
+    key("install.zfs.copies", AtInstallation,
+        "copies of each block on each disk; Proxmox chooses 1")
+        .since("0.4.0"),
+    key("install.zfs.arc_max_mib", AtInstallation,
+        "MiB of memory for ZFS's cache, the ARC; Proxmox chooses 10 %, and at most 16 GiB")
+        .since("0.4.0"),
 
     key("disks.enable", AtOnce,
         "whether nodes format and mount data disks; `false` leaves them untouched")

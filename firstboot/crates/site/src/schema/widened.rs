@@ -14,6 +14,7 @@ pub fn first_release_of_value(path: &str, value: &Value) -> Option<&'static str>
     let is_new = match path {
         "backup.guests" | "backup.gateway" => !values::is_cron_schedule(text),
         "install.disk.path" | "nodes.machine.install.disk.path" => values::is_disk_pattern(text),
+        "install.filesystem" => text.starts_with("zfs"),
         "network.mtu" | "networks.mtu" => !matches!(value.as_integer(), Some(1500..=9000)),
         "network.ntp" | "storage.server" => !text.contains('.') && text.parse::<IpAddr>().is_err(),
         "networks.carries" => text == "ceph",

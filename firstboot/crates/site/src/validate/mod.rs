@@ -13,6 +13,7 @@ mod range;
 mod relay;
 mod storage;
 mod warnings;
+mod zfs;
 
 use std::collections::BTreeMap;
 
@@ -43,6 +44,7 @@ pub(super) fn cross_check(site: &Site, findings: &Findings) {
     validator.check_networks();
     validator.check_names();
     validator.check_disk_sizes();
+    validator.check_zfs();
     validator.check_mail_relay();
     validator.check_storages();
     validator.check_ceph();

@@ -39,16 +39,16 @@ pub(crate) fn check_for_new_servers(purpose: LoadPurpose, site: &Site, findings:
 
     if purpose == LoadPurpose::Installation {
         for (path, disk) in site.disk_filters() {
-            if let Some(name) = &disk.path {
+            for (key, name) in ["path", "second_path"].iter().zip(disk.paths()) {
                 report(
-                    &format!("{path}.path"),
+                    &format!("{path}.{key}"),
                     name,
                     values::installable_disk(name),
                 );
             }
-            if let Some(serial) = &disk.serial {
+            for (key, serial) in ["serial", "second_serial"].iter().zip(disk.serials()) {
                 report(
-                    &format!("{path}.serial"),
+                    &format!("{path}.{key}"),
                     serial,
                     values::literal_serial(serial),
                 );

@@ -545,11 +545,13 @@ fn a_disk_in_use_is_never_chosen_for_the_system() {
             },
             &filter,
         );
-        let Some(disk) = choice.disk else { continue };
+        let Some(disk) = choice.disks.first() else {
+            continue;
+        };
 
         chosen += 1;
         assert!(
-            filter.serial.is_some() || !matches!(choice.content, DiskContent::Data(_)),
+            filter.serial.is_some() || !matches!(choice.contents[0], DiskContent::Data(_)),
             "seed {seed}: {disk:?}"
         );
         let used = disk.swap

@@ -1,13 +1,13 @@
 //! The signatures of disks that are part of something larger: LVM, RAID, ZFS, LUKS.
 
-use super::{DiskEnds, Signature, SignatureKind, decode_label, firmware, format_uuid};
+use super::{DiskEnds, Signature, SignatureKind, decode_label, firmware, format_uuid, zfs};
 
 pub(super) fn find_all(ends: &DiskEnds) -> Vec<Signature> {
     let single = [
         lvm(ends),
         lvm1(ends),
         luks(ends),
-        zfs(ends),
+        zfs::find(ends),
         vmfs(ends),
         drbd(ends),
         bcache(ends),
@@ -134,35 +134,6 @@ fn luks(ends: &DiskEnds) -> Option<Signature> {
         found.uuid = ends.bytes_at(168, 40).map(decode_label);
         found
     })
-}
-
-/// Four labels of 256 KiB, two at each end; each has its ring of uberblocks in the second half.
-fn zfs(ends: &DiskEnds) -> Option<Signature> {
-    const LABEL: u64 = 256 << 10;
-    let last = (ends.size / LABEL).checked_sub(2)? * LABEL;
-    [0, LABEL, last, last + LABEL]
-        .into_iter()
-        .find_map(|label| {
-            let mut blocks = (LABEL / 2..LABEL).step_by(1024).map(|at| label + at);
-            let magic = [0x0c_u8, 0xb1, 0xba, 0, 0, 0, 0, 0];
-            let reversed = [0_u8, 0, 0, 0, 0, 0xba, 0xb1, 0x0c];
-            blocks
-                .any(|at| ends.has_magic(at, &magic) || ends.has_magic(at, &reversed))
-                .then(|| {
-                    Signature::new(SignatureKind::Zfs, label).with_label(pool_name(ends, label))
-                })
-        })
-}
-
-/// A ZFS label lists names and values from its 16th KiB on, in XDR. The pool's name is among the
-/// first, and follows the key `name`, the type of strings and the count 1.
-fn pool_name(ends: &DiskEnds, label: u64) -> Option<&[u8]> {
-    const KEY: &[u8] = b"\0\0\0\x04name\0\0\0\x09\0\0\0\x01";
-
-    let list = ends.bytes_at(label + (16 << 10), 1024)?;
-    let at = list.windows(KEY.len()).position(|bytes| bytes == KEY)?;
-    let (length, name) = list[at + KEY.len()..].split_first_chunk()?;
-    name.get(..usize::try_from(u32::from_be_bytes(*length)).ok()?)
 }
 
 /// Metadata 1.1 is at the start, 1.2 at 4 KiB, 1.0 at least 8 KiB before the end, 0.90 in the last

@@ -14,6 +14,7 @@ pub mod lvm;
 mod members;
 pub mod ntfs;
 mod tables;
+pub mod zfs;
 
 use std::fmt;
 use std::io::{self, Read, Seek, SeekFrom};
@@ -175,6 +176,11 @@ impl Signature {
         let group = self.group.as_ref();
         self.kind == SignatureKind::Bluestore
             || group.is_some_and(|group| group.name.starts_with("ceph-"))
+    }
+
+    /// Whether this is a member of a ZFS pool that holds an operating system.
+    pub fn is_of_root_pool(&self) -> bool {
+        self.kind == SignatureKind::Zfs && self.label.as_deref() == Some(zfs::ROOT_POOL)
     }
 
     fn new(kind: SignatureKind, offset: u64) -> Self {

@@ -3,9 +3,10 @@
 use std::net::Ipv4Addr;
 
 use anyhow::{Context, Result};
-use cias_site::Site;
+use cias_site::{InstallConfig, Site};
 use serde_json::Value;
 
+use crate::facts::disks::Disk;
 use crate::install::preinstall::Answers;
 use crate::install::system_volume::installer_sizes;
 
@@ -20,6 +21,7 @@ pub(super) fn zone_name(zone: &str) -> &str {
 /// is named by its whole path, because the installer takes any disk whose path ends with the name.
 pub(super) fn render(
     answers: &Answers,
+    disks: &[Disk],
     site: &Site,
     nic: &str,
     pin_nic_names: bool,
@@ -54,12 +56,47 @@ pub(super) fn render(
     }
 
     lines.push("[disk-setup]".to_owned());
-    lines.push(text_line("filesystem", "ext4"));
-    lines.push(format!("disk-list = [{}]", quote(&answers.disk)));
-    for (name, gib) in installer_sizes(site) {
-        lines.push(format!("lvm.{name} = {gib}"));
+    let is_zfs = site.install.filesystem.is_zfs();
+    lines.push(text_line("filesystem", if is_zfs { "zfs" } else { "ext4" }));
+    let paths: Vec<_> = disks
+        .iter()
+        .map(|disk| quote(&disk.path.to_string_lossy()))
+        .collect();
+    lines.push(format!("disk-list = [{}]", paths.join(", ")));
+    if is_zfs {
+        lines.extend(zfs_lines(&site.install));
+    } else {
+        for (name, gib) in installer_sizes(site) {
+            lines.push(format!("lvm.{name} = {gib}"));
+        }
     }
     Ok(lines.join("\n") + "\n")
+}
+
+fn zfs_lines(install: &InstallConfig) -> Vec<String> {
+    let zfs = &install.zfs;
+    let level = if install.filesystem.is_mirror() {
+        "raid1"
+    } else {
+        "raid0"
+    };
+
+    let mut lines = vec![text_line("zfs.raid", level)];
+    for (key, number) in [
+        ("zfs.hdsize", install.size_gib("hdsize")),
+        ("zfs.ashift", zfs.ashift),
+        ("zfs.copies", zfs.copies),
+        ("zfs.arc-max", zfs.arc_max_mib),
+    ] {
+        lines.extend(number.map(|number| format!("{key} = {number}")));
+    }
+    for (key, text) in [
+        ("zfs.compress", &zfs.compress),
+        ("zfs.checksum", &zfs.checksum),
+    ] {
+        lines.extend(text.as_ref().map(|text| text_line(key, text)));
+    }
+    lines
 }
 
 fn text_line(key: &str, value: &str) -> String {

@@ -11,8 +11,9 @@ use cias_host::runner::Command;
 use cias_host::system::{Sysroot, System};
 use cias_host::{files, mounts};
 use cias_platform::packages::{self, DPKG_STATUS_FILE};
+use cias_site::SystemFilesystem;
 
-use super::INSTALLER_LOG;
+use super::{INSTALLER_LOG, new_pool};
 use crate::facts::disks::{Disk, DiskSource, Partition};
 use crate::install::esp;
 use crate::install::postinstall::{self, PostinstallOptions};
@@ -38,16 +39,22 @@ const TEMPORARY_FILES: [&str; 2] = ["/proxmox_install_mode", "/usr/sbin/policy-r
 
 const REQUIRED_PACKAGES: [&str; 3] = ["pve-cluster", "pve-manager", "cias-firstboot"];
 
-/// Finishes the installation on the disk that was `cleared`.
+/// Finishes the installation on the disks that were `cleared`.
 pub(super) fn verify_and_finish(
     system: &System,
     source: &DiskSource,
-    cleared: &Disk,
+    cleared: &[Disk],
+    filesystem: SystemFilesystem,
     region: &Path,
 ) -> Result<()> {
     let root = &system.root;
-    let disk = reread_disk(system, source, cleared)?;
-    let esp = verify_disk(root, &disk)?;
+    let mut disks = Vec::new();
+    let mut esps = Vec::new();
+    for cleared in cleared {
+        let disk = reread_disk(system, source, cleared)?;
+        esps.push(verify_disk(root, &disk, filesystem)?.path.clone());
+        disks.push(disk);
+    }
 
     let options = PostinstallOptions {
         root: root.clone(),
@@ -58,15 +65,27 @@ pub(super) fn verify_and_finish(
     };
     files::write(&options.installer_log, join_logs(root), 0o600)?;
 
-    // Either marker alone means a finished installation. Unmounting puts the first one where it can
-    // be read without the journal.
-    let marker = with_mounted(system, ROOT_DEVICE, "ext4", || {
+    if !options.target.is_dir() {
+        files::create_dir(&options.target, 0o755)?;
+    }
+
+    // Any marker alone means a finished installation. Unmounting puts the first one where it can be
+    // read without the journal.
+    let finish_root = || {
         verify_root(&Sysroot::new(&options.target))?;
         postinstall::postinstall(&options, system.runner)
-    })?;
-    with_mounted(system, &esp.path.to_string_lossy(), "vfat", || {
-        marker.write_to(&options.target)
-    })
+    };
+    let marker = if filesystem.is_zfs() {
+        new_pool::finish(system, &disks, &options.target, finish_root)?
+    } else {
+        with_mounted(system, ROOT_DEVICE, "ext4", finish_root)?
+    };
+    for esp in esps {
+        with_mounted(system, &esp.to_string_lossy(), "vfat", || {
+            marker.write_to(&options.target)
+        })?;
+    }
+    Ok(())
 }
 
 fn reread_disk(system: &System, source: &DiskSource, cleared: &Disk) -> Result<Disk> {
@@ -78,14 +97,20 @@ fn reread_disk(system: &System, source: &DiskSource, cleared: &Disk) -> Result<D
 }
 
 /// Checks the volume group and the boot loader, and returns the ESP.
-fn verify_disk<'a>(root: &Sysroot, disk: &'a Disk) -> Result<&'a Partition> {
+fn verify_disk<'a>(
+    root: &Sysroot,
+    disk: &'a Disk,
+    filesystem: SystemFilesystem,
+) -> Result<&'a Partition> {
     let shown = disk.path.display();
     let target = root.path(TARGET_DIR);
     let mut mounted = mounts::all(root).into_iter();
     if mounted.any(|mount| Path::new(&mount.point).starts_with(&target)) {
         return Err(incomplete(&format!("{TARGET_DIR} is still mounted")));
     }
-    if !preconditions::volume_groups_on(disk).any(|group| group == PROXMOX_VOLUME_GROUP) {
+    if !filesystem.is_zfs()
+        && !preconditions::volume_groups_on(disk).any(|group| group == PROXMOX_VOLUME_GROUP)
+    {
         return Err(incomplete(&format!(
             "{shown} has no volume group {PROXMOX_VOLUME_GROUP}"
         )));
@@ -100,6 +125,12 @@ fn verify_disk<'a>(root: &Sysroot, disk: &'a Disk) -> Result<&'a Partition> {
     };
     if !has_boot_loader.with_context(|| format!("reading {shown}"))? {
         return Err(incomplete(&format!("{shown} has no boot loader")));
+    }
+    // `proxmox-boot-tool` skips an ESP that udev has not announced, and still succeeds.
+    if filesystem.is_zfs()
+        && !esp::has_kernel(root, partition).with_context(|| format!("reading {shown}"))?
+    {
+        return Err(incomplete(&format!("the ESP of {shown} has no kernel")));
     }
     Ok(partition)
 }
@@ -136,7 +167,7 @@ fn verify_root(target: &Sysroot) -> Result<()> {
     Ok(())
 }
 
-fn incomplete(finding: &str) -> anyhow::Error {
+pub(super) fn incomplete(finding: &str) -> anyhow::Error {
     ErrorClass::Failed.error(format!(
         "Proxmox's installer reported success, but {finding}: the installation is not complete"
     ))
@@ -159,9 +190,6 @@ fn with_mounted<T>(
     work: impl FnOnce() -> Result<T>,
 ) -> Result<T> {
     let target = system.root.path(TARGET_DIR);
-    if !target.is_dir() {
-        files::create_dir(&target, 0o755)?;
-    }
     let device = system.root.path(device);
     let mount = Command::new("mount")
         .args(["-t", file_system])

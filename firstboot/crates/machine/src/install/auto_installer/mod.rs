@@ -4,6 +4,7 @@
 mod answer_file;
 mod environment;
 mod finish;
+mod new_pool;
 mod run;
 
 use std::path::{Path, PathBuf};
@@ -14,6 +15,7 @@ use cias_host::outcome::ErrorClass;
 use cias_host::system::{Sysroot, System};
 use cias_host::{files, logging};
 use cias_platform::{Platform, installer};
+use cias_site::SystemFilesystem;
 use cias_site::region::REGION_PATH;
 use environment::InstallerEnvironment;
 
@@ -37,9 +39,10 @@ const REBOOT_ON_ERROR_FILE: &str = "/run/proxmox-reboot-on-error";
 /// The countdown before the installed system is started, if the site cannot be read.
 const FALLBACK_COUNTDOWN: u16 = 10;
 
-/// A server whose system disk is cleared.
+/// A server whose system disks are cleared.
 struct PreparedServer {
-    disk: Disk,
+    disks: Vec<Disk>,
+    filesystem: SystemFilesystem,
     answer: String,
     _lock: DiskLock,
 }
@@ -83,14 +86,25 @@ pub(super) fn install(
         }
     };
 
+    let mirror = if server.filesystem.is_mirror() {
+        format!("mirror of {}: ", preinstall::join_paths(&server.disks))
+    } else {
+        String::new()
+    };
     let show_line = |line: &str| {
         console.print(&format!("cias: {line}"));
-        report(InstallProgress::Installing(line));
+        report(InstallProgress::Installing(&format!("{mirror}{line}")));
     };
     run::run_installer(root, &server.answer, &show_line)?;
 
     show_line("checking the installed system");
-    finish::verify_and_finish(system, &source, &server.disk, &region_path(root))?;
+    finish::verify_and_finish(
+        system,
+        &source,
+        &server.disks,
+        server.filesystem,
+        &region_path(root),
+    )?;
     console.print("cias: installation done");
     Ok(())
 }
@@ -119,10 +133,16 @@ fn prepare(
     preconditions::check_has_nic(&facts)?;
 
     let environment = InstallerEnvironment::refresh(system)?;
-    environment.ensure_offers(&decision.disk)?;
+    for disk in &decision.disks {
+        environment.ensure_offers(disk)?;
+    }
+    if site.install.filesystem.is_zfs() {
+        new_pool::ensure_module_loads(system)?;
+    }
     environment::ensure_knows_locale(root, &site.site)?;
     let answer = answer_file::render(
         &decision.answers,
+        &decision.disks,
         &site,
         &environment.first_known_nic(&facts)?,
         environment.can_pin_nic_names(),
@@ -132,7 +152,8 @@ fn prepare(
     let lock =
         preinstall::clear_after_countdown(system, source, &facts, console, &decision, &options)?;
     Ok(PreparedServer {
-        disk: decision.disk,
+        disks: decision.disks,
+        filesystem: site.install.filesystem,
         answer,
         _lock: lock,
     })

@@ -6,6 +6,7 @@
 mod boot_entry;
 mod variables;
 
+use std::cmp::Reverse;
 use std::fs::File;
 use std::io::{Read, Seek, SeekFrom};
 
@@ -16,9 +17,9 @@ use cias_host::runner::Command;
 use cias_host::system::{Sysroot, System};
 use variables::Variable;
 
-use super::esp;
 use super::preinstall::disk_rules::is_booted_by_uefi;
 use super::preinstall::inspect::{self, ROOT_VOLUME};
+use super::{esp, root_pool};
 use crate::facts::disks::{Disk, DiskSource};
 use crate::facts::signatures::lvm::LogicalVolume;
 
@@ -27,13 +28,14 @@ const MOUNT_STAMP_OFFSET: u64 = 1024 + 0x2c;
 const MOUNT_STAMP_SIZE: usize = 10;
 
 /// The internal disk with the installation of `build_id`, or else the only one with any finished
-/// installation.
+/// installation. Of a mirror, it is the half that is most likely to boot.
 pub(super) fn find(
     system: &System,
     source: &DiskSource,
     build_id: Option<&str>,
 ) -> Result<Option<Disk>> {
     let mut carriers = Vec::new();
+    let mut carriers_of_build = Vec::new();
     for disk in source.disks()? {
         if disk.removable || disk.networked || disk.boot_medium {
             continue;
@@ -41,18 +43,26 @@ pub(super) fn find(
         let found = inspect::inspect_disk(system, &disk)?.installations;
         let mut builds = found.iter().filter_map(|found| found.build.as_deref());
         if builds.any(|build| Some(build) == build_id) {
-            return Ok(Some(disk));
-        }
-        if !found.is_empty() {
+            carriers_of_build.push(disk);
+        } else if !found.is_empty() {
             carriers.push(disk);
         }
     }
 
-    if carriers.len() == 1 {
-        Ok(carriers.pop())
-    } else {
-        Ok(None)
+    if !carriers_of_build.is_empty() {
+        carriers = carriers_of_build;
+    } else if carriers.len() > 1 && root_pool::common_guid(&carriers).is_none() {
+        return Ok(None);
     }
+
+    // A new half may lack its boot loader, and one that has dropped out may have an old kernel.
+    Ok(carriers.into_iter().min_by_key(|disk| {
+        let lacks_loader = boot_target(&system.root, disk).is_err();
+        (
+            lacks_loader,
+            Reverse(root_pool::last_transaction(&system.root, disk)),
+        )
+    }))
 }
 
 /// Counts down, and restarts the server into the system on `disk`. Writes to no disk.
@@ -109,12 +119,17 @@ fn boot_target(root: &Sysroot, disk: &Disk) -> Result<BootTarget> {
     BootTarget::read(root, disk, partition, loader)
 }
 
-/// Bytes of the root file system's superblock that change whenever the system boots.
+/// Bytes of the root file system's superblock or uberblock that change whenever the system boots.
 fn read_mount_stamp(root: &Sysroot, disk: &Disk) -> Option<[u8; MOUNT_STAMP_SIZE]> {
+    let mut stamp = [0; MOUNT_STAMP_SIZE];
+    if let Some(transaction) = root_pool::last_transaction(root, disk) {
+        stamp[..8].copy_from_slice(&transaction.to_le_bytes());
+        return Some(stamp);
+    }
+
     disk.partitions.iter().find_map(|partition| {
         let device = File::open(root.path(&partition.path.to_string_lossy())).ok()?;
         let mut volume = LogicalVolume::open(device, ROOT_VOLUME).ok()??;
-        let mut stamp = [0; MOUNT_STAMP_SIZE];
         volume.seek(SeekFrom::Start(MOUNT_STAMP_OFFSET)).ok()?;
         volume.read_exact(&mut stamp).ok()?;
         Some(stamp)

@@ -1,4 +1,5 @@
-//! Chooses the system disk: exactly one, or none. Nothing here touches a disk.
+//! Chooses the system disk: exactly one, exactly two for a mirror, or none. Nothing here touches a
+//! disk.
 
 use std::cmp::Reverse;
 
@@ -11,6 +12,7 @@ use cias_site::values::wwn_digits;
 use super::content::{self, DiskContent};
 use super::disk_rules::DiskRules;
 use super::inspect::DiskInspection;
+use super::mirror;
 use crate::data_disks::DATA_LABEL_PREFIX;
 use crate::facts::disks::{Disk, DiskSignatures, describe_late_disk};
 use crate::facts::signatures::{Signature, SignatureKind};
@@ -44,6 +46,18 @@ struct DoubtfulDisk {
     /// The disk's name, and why it is in doubt.
     description: String,
     remedy: String,
+}
+
+impl DoubtfulDisk {
+    /// Why no disk was chosen, and what to do about it.
+    fn explain(&self) -> String {
+        format!(
+            "{} may be the disk that is meant, so none is chosen: no disk was touched; \
+             name the system disk by its own serial number (install.disk.serial) or world wide \
+             name (install.disk.wwn) in the site file, {}",
+            self.description, self.remedy
+        )
+    }
 }
 
 impl DiskInventory<'_> {
@@ -168,9 +182,15 @@ impl DiskInventory<'_> {
         self.disks.iter().any(|disk| {
             has_data_disk_label(disk)
                 || self.has_installation(disk)
-                || content::has_proxmox_group(disk)
+                || self.has_system_group_or_pool(disk)
                 || self.content(disk).describe() == Some(content::UNFINISHED_INSTALLATION)
         })
+    }
+
+    /// Whether `disk` has the volume group `pve` or, in a site with ZFS, a root pool.
+    fn has_system_group_or_pool(&self, disk: &Disk) -> bool {
+        content::has_proxmox_group(disk)
+            || (self.rules.filesystem.is_zfs() && disk.signatures().any(Signature::is_of_root_pool))
     }
 
     /// Whether `disk` has data, and not even an unknown system.
@@ -193,8 +213,8 @@ impl DiskInventory<'_> {
     ) -> Option<(&'d Disk, &'static str)> {
         let pick = filter.pick.as_deref()?;
         let (first, others) = candidates.split_first()?;
-        // Beside the group `pve`, as a power cut leaves it, no other disk can be installed.
-        if pick == "first" || self.has_installation(first) || content::has_proxmox_group(first) {
+        // Beside that group or pool, as a power cut leaves it, no other disk can be installed.
+        if pick == "first" || self.has_installation(first) || self.has_system_group_or_pool(first) {
             return None;
         }
 
@@ -215,59 +235,61 @@ impl DiskInventory<'_> {
         Some((equal, "it is not blank, and another disk has the same size"))
     }
 
-    /// Why no disk was chosen, and what to do about it.
-    fn explain_no_choice(&self, doubt: Option<DoubtfulDisk>, candidates: usize) -> String {
-        if let Some(DoubtfulDisk {
-            description,
-            remedy,
-        }) = doubt
-        {
-            return format!(
-                "{description} may be the disk that is meant, so none is chosen: no disk was touched; \
-                 name the system disk by its own serial number (install.disk.serial) or world wide \
-                 name (install.disk.wwn) in the site file, {remedy}"
-            );
+    /// The system disks among the sorted `candidates`, or why there are none and what to do about it.
+    fn pick<'d>(
+        &self,
+        candidates: &[&'d Disk],
+        filter: &DiskFilter,
+    ) -> Result<Vec<&'d Disk>, String> {
+        let advice = "no disk was touched; set install.disk in the site file,";
+        if self.rules.filesystem.is_mirror() {
+            return mirror::choose_pair(candidates, filter)
+                .map_err(|problem| format!("{problem}: {advice} or add, free or take out a disk"));
         }
 
-        let advice = "no disk was touched; set install.disk in the site file,";
         let holds_data = |disk| matches!(self.content(disk), DiskContent::Data(_));
-        if candidates > 0 {
-            format!(
-                "{candidates} disks are fit for the system and install.disk.pick does not say which: {advice} or free a disk"
-            )
-        } else if self.disks.iter().any(holds_data) {
-            format!("no disk is fit for the system: {advice} free a disk {ERASE_ADVICE}")
-        } else {
-            format!("no disk is fit for the system: {advice} or free a disk")
+        match candidates {
+            [] if self.disks.iter().any(holds_data) => Err(format!(
+                "no disk is fit for the system: {advice} free a disk {ERASE_ADVICE}"
+            )),
+            [] => Err(format!(
+                "no disk is fit for the system: {advice} or free a disk"
+            )),
+            [_, _, ..] if filter.pick.is_none() => Err(format!(
+                "{} disks are fit for the system and install.disk.pick does not say which: {advice} or free a disk",
+                candidates.len()
+            )),
+            [first, ..] => Ok(vec![*first]),
         }
     }
 }
 
-/// The chosen disk, if any, and the verdict on every disk.
+/// The chosen disks, if any, and the verdict on every disk.
 #[derive(Debug)]
-pub struct DiskChoice<'a> {
-    /// The disk, if exactly one is left.
-    pub disk: Option<&'a Disk>,
-    /// What the chosen disk holds.
-    pub content: DiskContent,
+pub struct DiskChoice {
+    /// The system disk, both disks of a mirror, or none.
+    pub disks: Vec<Disk>,
+    /// What each of these disks holds.
+    pub contents: Vec<DiskContent>,
     /// One line for each disk, even if its firmware or file systems report line breaks. It also
     /// names what was installed on the disk before.
     pub table: Vec<String>,
     /// If no disk was chosen: why not, and the remedy.
-    pub problem: String,
+    pub problem: Option<String>,
 }
 
-impl<'a> DiskChoice<'a> {
-    /// The disk, or a refusal with the table.
-    pub(crate) fn disk_or_refusal(&self) -> Result<&'a Disk> {
-        self.disk.ok_or_else(|| {
-            let lines = if self.table.is_empty() {
-                vec!["  no disk at all".into()]
-            } else {
-                self.table.clone()
-            };
-            ErrorClass::Refused.error(format!("{}. Seen:\n{}", self.problem, lines.join("\n")))
-        })
+impl DiskChoice {
+    /// Refuses with the table if no disk was chosen.
+    pub(crate) fn ensure_made(&self) -> Result<()> {
+        let Some(problem) = &self.problem else {
+            return Ok(());
+        };
+        let table = if self.table.is_empty() {
+            "  no disk at all".to_owned()
+        } else {
+            self.table.join("\n")
+        };
+        Err(ErrorClass::Refused.error(format!("{problem}. Seen:\n{table}")))
     }
 }
 
@@ -276,10 +298,7 @@ impl<'a> DiskChoice<'a> {
 /// Only its own serial number or world wide name identifies a disk at every boot. Unless the filter
 /// has one, a disk with data is taken only with the user's consent, and none at all while another
 /// disk is in doubt, since that may be the one that was meant.
-pub fn choose_system_disk<'a>(
-    inventory: &DiskInventory<'a>,
-    filter: &DiskFilter,
-) -> DiskChoice<'a> {
+pub fn choose_system_disk(inventory: &DiskInventory, filter: &DiskFilter) -> DiskChoice {
     let refusals: Vec<(&Disk, Option<String>)> = inventory
         .disks
         .iter()
@@ -303,11 +322,13 @@ pub fn choose_system_disk<'a>(
         _ => {}
     }
 
+    let mut picked = inventory.pick(&candidates, filter);
     let mut passed_over = None;
-    let mut picked = candidates.first().copied();
-    if let Some((better, reason)) = inventory.better_candidate(&candidates, filter) {
-        passed_over = picked.map(|disk| (&disk.name, reason));
-        picked = Some(better);
+    if !inventory.rules.filesystem.is_mirror()
+        && let Some((better, reason)) = inventory.better_candidate(&candidates, filter)
+    {
+        passed_over = candidates.first().map(|disk| (&disk.name, reason));
+        picked = Ok(vec![better]);
     }
 
     let is_certain = if candidates.is_empty() {
@@ -316,27 +337,22 @@ pub fn choose_system_disk<'a>(
     } else {
         candidates.iter().all(|disk| is_named_by_id(disk, filter))
     };
-    let doubt = if is_certain {
-        None
-    } else {
-        inventory.first_doubtful_disk(filter)
-    };
-
-    let is_unambiguous = filter.pick.is_some() || candidates.len() == 1;
-    let chosen = picked.filter(|_| is_unambiguous && doubt.is_none());
-    let content = chosen.map_or(DiskContent::Nothing, |disk| inventory.content(disk));
+    if !is_certain && let Some(doubt) = inventory.first_doubtful_disk(filter) {
+        picked = Err(doubt.explain());
+    }
+    let chosen = picked.as_deref().unwrap_or_default();
 
     let mut table = Vec::new();
     for (disk, reason) in &refusals {
         let verdict = match reason {
             Some(reason) => format!("refused, {reason}"),
-            None if chosen.is_some_and(|chosen| chosen.name == disk.name) => {
-                match content.describe() {
+            None if chosen.iter().any(|chosen| chosen.name == disk.name) => {
+                match inventory.content(disk).describe() {
                     Some(what) => format!("chosen, it holds {what}"),
                     None => "chosen".into(),
                 }
             }
-            None if doubt.is_some() || filter.pick.is_none() => "would do".into(),
+            None if chosen.is_empty() => "would do".into(),
             None => match passed_over {
                 Some((name, reason)) if *name == disk.name => format!("passed over, {reason}"),
                 _ => "not picked".into(),
@@ -358,30 +374,31 @@ pub fn choose_system_disk<'a>(
         ));
     }
 
-    let problem = inventory.explain_no_choice(doubt, candidates.len());
     DiskChoice {
-        disk: chosen,
-        content,
+        disks: chosen.iter().copied().cloned().collect(),
+        contents: chosen.iter().map(|disk| inventory.content(disk)).collect(),
         table,
-        problem,
+        problem: picked.err(),
     }
 }
 
 /// Is there a fit disk that the site names by its own serial number or world wide name, and that is
 /// no member of an array or volume group? Then a late disk is neither the one that was meant nor at
-/// risk.
+/// risk. A mirror needs two such disks.
 pub(crate) fn has_named_standalone_disk(
     disks: &[Disk],
     filter: &DiskFilter,
     rules: DiskRules,
 ) -> bool {
-    disks.iter().any(|disk| {
+    let needed = if rules.filesystem.is_mirror() { 2 } else { 1 };
+    let named = disks.iter().filter(|disk| {
         is_named_by_id(disk, filter)
             && unusable_reason(disk, disks, rules)
                 .or_else(|| filter_mismatch(disk, disks, filter))
                 .is_none()
             && !disk.signatures().any(Signature::is_member)
-    })
+    });
+    named.count() >= needed
 }
 
 /// Why a disk, or a partition of it, can't be read.
@@ -454,18 +471,21 @@ fn is_of_ceph_or_zfs(found: &Signature) -> bool {
 fn filter_mismatch(disk: &Disk, all: &[Disk], filter: &DiskFilter) -> Option<String> {
     let path = disk.path.to_string_lossy();
     let wanted = |key: &str, value: String| Some(format!("install.disk.{key} wants {value}"));
-    if let Some(name) = &filter.path
-        && !glob_matches(name, &path)
-    {
-        wanted("path", name.clone())
-    } else if let Some(serial) = &filter.serial
-        && !has_serial(disk, all, serial)
-    {
-        wanted("serial", format!("{serial:?}"))
-    } else if let Some(name) = &filter.wwn
-        && !has_wwn(disk, name)
-    {
-        wanted("wwn", name.clone())
+    let fits_none = |values: Vec<&str>, fits: &dyn Fn(&str) -> bool| {
+        !values.is_empty() && !values.into_iter().any(fits)
+    };
+
+    if fits_none(filter.paths(), &|pattern| glob_matches(pattern, &path)) {
+        wanted("path", filter.paths().join(" or "))
+    } else if fits_none(filter.serials(), &|serial| has_serial(disk, all, serial)) {
+        let quoted: Vec<_> = filter
+            .serials()
+            .iter()
+            .map(|it| format!("{it:?}"))
+            .collect();
+        wanted("serial", quoted.join(" or "))
+    } else if fits_none(filter.wwns(), &|name| has_wwn(disk, name)) {
+        wanted("wwn", filter.wwns().join(" or "))
     } else if disk.networked && !is_named_by_id(disk, filter) {
         Some(
             "it is reached over iSCSI or Fibre Channel, and neither install.disk.serial nor install.disk.wwn names it"
@@ -491,8 +511,11 @@ fn filter_mismatch(disk: &Disk, all: &[Disk], filter: &DiskFilter) -> Option<Str
 /// Does the site name the disk by its own serial number or world wide name? A RAID controller's
 /// serial number does not count: it fits whichever volume is left.
 fn is_named_by_id(disk: &Disk, filter: &DiskFilter) -> bool {
-    let by_serial = filter.serial.is_some() && filter.serial == disk.serial;
-    by_serial || filter.wwn.as_ref().is_some_and(|name| has_wwn(disk, name))
+    let by_serial = disk
+        .serial
+        .as_deref()
+        .is_some_and(|serial| filter.serials().contains(&serial));
+    by_serial || filter.wwns().iter().any(|name| has_wwn(disk, name))
 }
 
 fn has_wwn(disk: &Disk, wanted: &str) -> bool {

@@ -1,4 +1,4 @@
-//! Takes one disk out of use and clears the old signatures at both of its ends and at those of its
+//! Takes disks out of use and clears the old signatures at both of their ends and at those of their
 //! partitions.
 #![expect(
     clippy::disallowed_methods,
@@ -19,7 +19,7 @@ use cias_host::system::System;
 use nix::fcntl::OFlag;
 
 use super::writers;
-use crate::facts::disks::{Disk, DiskSignatures, device_number};
+use crate::facts::disks::{Disk, DiskSignatures, Partition, device_number};
 use crate::facts::signatures::{self, SCANNED_END_SIZE};
 
 /// How often the kernel is asked to read the partition table again; udev may hold a partition open
@@ -30,8 +30,8 @@ const REREAD_ATTEMPTS: u32 = 10;
 /// open disk until its exec, and there is no way to wait for that.
 const REREAD_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Stops the volume groups `groups`, all of which lie on this disk alone, and the arrays on it.
-pub(crate) fn deactivate(system: &System, disk: &Disk, groups: &[String]) -> Result<()> {
+/// Stops the volume groups `groups`, all of which lie on these disks alone, and the arrays on them.
+pub(crate) fn deactivate(system: &System, disks: &[Disk], groups: &[String]) -> Result<()> {
     for group in groups {
         system
             .runner
@@ -39,12 +39,13 @@ pub(crate) fn deactivate(system: &System, disk: &Disk, groups: &[String]) -> Res
     }
 
     // Stacked arrays: the upper ones first, since they hold the lower ones.
-    for array in disk
-        .holders
-        .iter()
-        .rev()
-        .filter(|name| name.starts_with("md"))
-    {
+    let mut arrays = Vec::new();
+    for holder in disks.iter().flat_map(|disk| &disk.holders).rev() {
+        if holder.starts_with("md") && !arrays.contains(&holder) {
+            arrays.push(holder);
+        }
+    }
+    for array in arrays {
         // The installer's root may lack mdadm; this is what `mdadm --stop` asks the kernel for.
         let state = system
             .root
@@ -62,7 +63,11 @@ pub(crate) fn deactivate(system: &System, disk: &Disk, groups: &[String]) -> Res
 /// partitions. If the disk is in use or no longer matches `disk`, it is refused before the first
 /// byte is written.
 pub fn clear_disk(system: &System, disk: &Disk) -> Result<()> {
-    clear_disk_in_order(system, disk, WipeOrder::PartitionsFirst)
+    clear_disks(
+        system,
+        std::slice::from_ref(disk),
+        WipeOrder::PartitionsFirst,
+    )
 }
 
 /// What a power cut in the middle of clearing leaves behind.
@@ -76,8 +81,50 @@ pub(super) enum WipeOrder {
     TableFirst,
 }
 
-/// As [`clear_disk`], in the given order.
-pub(super) fn clear_disk_in_order(system: &System, disk: &Disk, order: WipeOrder) -> Result<()> {
+/// As [`clear_disk`], in the given order. If one disk is refused, none is written to.
+pub(super) fn clear_disks(system: &System, disks: &[Disk], order: WipeOrder) -> Result<()> {
+    let claimed: Vec<ClaimedDisk> = disks
+        .iter()
+        .map(|disk| claim_disk(system, disk))
+        .collect::<Result<_>>()?;
+    for disk in claimed {
+        disk.wipe(order)?;
+    }
+
+    for disk in disks {
+        // The kernel keeps no partitions of a logical volume, and refuses to read them again.
+        if disk.is_system_volume() {
+            wait_for_udev(system)?;
+        } else {
+            forget_partitions(system, disk)?;
+        }
+    }
+    Ok(())
+}
+
+/// A disk that is open for this process alone, and is still what was decided about.
+struct ClaimedDisk<'a> {
+    disk: &'a Disk,
+    file: File,
+    open_partitions: Vec<(File, &'a Partition)>,
+}
+
+impl ClaimedDisk<'_> {
+    fn wipe(mut self, order: WipeOrder) -> Result<()> {
+        if order == WipeOrder::TableFirst {
+            wipe_ends(&mut self.file, &self.disk.path, self.disk.size)?;
+        }
+        for (mut file, part) in self.open_partitions.into_iter().rev() {
+            wipe_ends(&mut file, &part.path, part.size)?;
+        }
+        if order == WipeOrder::PartitionsFirst {
+            wipe_ends(&mut self.file, &self.disk.path, self.disk.size)?;
+        }
+        Ok(())
+    }
+}
+
+fn claim_disk<'a>(system: &System, disk: &'a Disk) -> Result<ClaimedDisk<'a>> {
     let shown = disk.path.display();
     wait_for_udev(system)?;
     if disk.in_use() {
@@ -128,22 +175,11 @@ pub(super) fn clear_disk_in_order(system: &System, disk: &Disk, order: WipeOrder
         &disk.contents,
     )?;
 
-    if order == WipeOrder::TableFirst {
-        wipe_ends(&mut file, &disk.path, disk.size)?;
-    }
-    for (mut file, part) in open_partitions.into_iter().rev() {
-        wipe_ends(&mut file, &part.path, part.size)?;
-    }
-    if order == WipeOrder::PartitionsFirst {
-        wipe_ends(&mut file, &disk.path, disk.size)?;
-    }
-    drop(file);
-
-    // The kernel keeps no partitions of a logical volume, and refuses to read them again.
-    if disk.is_system_volume() {
-        return wait_for_udev(system);
-    }
-    forget_partitions(system, disk)
+    Ok(ClaimedDisk {
+        disk,
+        file,
+        open_partitions,
+    })
 }
 
 /// Overwrites both ends of a logical volume that the caller has just created.

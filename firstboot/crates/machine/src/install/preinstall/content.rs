@@ -48,7 +48,7 @@ impl DiskContent {
             Self::System(system.clone())
         } else if is_bootable && has_proxmox_group(disk) {
             Self::System("Proxmox VE".to_owned())
-        } else if is_bootable && disk.signatures().any(is_of_root_pool) {
+        } else if is_bootable && disk.signatures().any(Signature::is_of_root_pool) {
             Self::System("Proxmox VE or another system on ZFS".to_owned())
         } else if is_bootable && is_esxi(disk) {
             // Whoever reads the countdown must know that there may be guests on the disk.
@@ -95,11 +95,6 @@ pub(super) fn has_proxmox_group(disk: &Disk) -> bool {
     disk.signatures()
         .filter_map(|signature| signature.group.as_ref())
         .any(|group| group.name == "pve")
-}
-
-/// Proxmox VE, Ubuntu and Solaris all give their system's pool this name.
-fn is_of_root_pool(found: &Signature) -> bool {
-    found.kind == SignatureKind::Zfs && found.label.as_deref() == Some("rpool")
 }
 
 /// Describes everything that may be somebody's data, with its size.

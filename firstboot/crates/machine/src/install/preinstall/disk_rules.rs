@@ -4,7 +4,7 @@
 use cias_host::system::Sysroot;
 use cias_platform::Platform;
 use cias_platform::installer::{self, Installer};
-use cias_site::Site;
+use cias_site::{Site, SystemFilesystem};
 
 use crate::facts::disks::{Disk, STANDARD_SECTOR_SIZE, format_gigabytes};
 use crate::facts::minimum::MIN_SYSTEM_DISK;
@@ -21,6 +21,8 @@ pub struct DiskRules {
     pub by_uefi: bool,
     /// The site's `install.swapsize`.
     pub swap_gib: Option<u32>,
+    pub filesystem: SystemFilesystem,
+    ashift: Option<u32>,
     /// The site gives priorities itself, so a server may become Master whatever its disk's size.
     has_own_priorities: bool,
     allows_small_master: bool,
@@ -35,6 +37,8 @@ impl DiskRules {
             installer,
             by_uefi: has_uefi && installer.boots_by_uefi(),
             swap_gib: site.install.size_gib("swapsize"),
+            filesystem: site.install.filesystem,
+            ashift: site.install.zfs.ashift,
             has_own_priorities: site.role.priority.is_some()
                 || site
                     .nodes
@@ -78,6 +82,13 @@ impl DiskRules {
         } else if disk.sector_size != STANDARD_SECTOR_SIZE && !self.by_uefi {
             Some(format!(
                 "its sectors have {} bytes, and a BIOS boots only from those of {STANDARD_SECTOR_SIZE}",
+                disk.sector_size
+            ))
+        } else if let Some(ashift) = self.ashift
+            && disk.sector_size > 1 << ashift
+        {
+            Some(format!(
+                "its sectors have {} bytes, for which install.zfs.ashift = {ashift} is too small",
                 disk.sector_size
             ))
         } else if let Some(swap_gib) = self.swap_gib

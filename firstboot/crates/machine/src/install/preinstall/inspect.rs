@@ -22,7 +22,8 @@ use crate::facts::disks::{Disk, SYSTEM_VOLUME_NAME, device_number};
 use crate::facts::signatures::ext::{self, ExtReader};
 use crate::facts::signatures::fat::FatReader;
 use crate::facts::signatures::lvm::LogicalVolume;
-use crate::facts::signatures::{SignatureKind, ntfs};
+use crate::facts::signatures::zfs::ZfsLabel;
+use crate::facts::signatures::{Signature, SignatureKind, ntfs};
 use crate::install::esp;
 
 /// The logical volume that Proxmox's installer makes for the system.
@@ -80,41 +81,52 @@ impl DiskInspection {
     }
 }
 
-/// Inspects every ext, FAT and NTFS file system on the disk, and the root volume of a volume group.
-/// Fails only if this program is asked to stop.
+/// Inspects every ext, FAT and NTFS file system on the disk, the root volume of a volume group, and
+/// the label of a root pool. Fails only if this program is asked to stop.
 pub fn inspect_disk(system: &System, disk: &Disk) -> Result<DiskInspection> {
     let whole = disk
         .contents
         .signatures()
         .iter()
-        .map(|found| (&disk.path, &disk.device_number, found.kind));
+        .map(|found| (&disk.path, &disk.device_number, found));
     let parts = disk.partitions.iter().flat_map(|part| {
         part.contents
             .signatures()
             .iter()
-            .map(move |found| (&part.path, &part.device_number, found.kind))
+            .map(move |found| (&part.path, &part.device_number, found))
     });
 
     let mut result = DiskInspection::default();
-    for (device, number, kind) in whole.chain(parts) {
-        let inspect = match kind {
-            SignatureKind::Ext2 | SignatureKind::Ext3 | SignatureKind::Ext4 => inspect_ext,
-            SignatureKind::Ntfs => |device| Ok(inspect_ntfs(device)),
-            SignatureKind::Vfat => inspect_fat,
-            SignatureKind::LvmPv => |device| inspect_volumes(&device),
+    for (device, number, signature) in whole.chain(parts) {
+        let kind = signature.kind;
+        let inspect: fn(File, &Signature) -> io::Result<DiskInspection> = match kind {
+            SignatureKind::Ext2 | SignatureKind::Ext3 | SignatureKind::Ext4 => {
+                |device, _| inspect_ext(device)
+            }
+            SignatureKind::Ntfs => |device, _| Ok(inspect_ntfs(device)),
+            SignatureKind::Vfat => |device, _| inspect_fat(device),
+            SignatureKind::LvmPv => |device, _| inspect_volumes(&device),
+            // The end of the whole disk only shows the labels of its last partition again.
+            SignatureKind::Zfs if signature.is_of_root_pool() && *device != disk.path => {
+                inspect_root_pool
+            }
             _ => continue,
         };
+        let signature = signature.clone();
         let path = system.root.path(&device.to_string_lossy());
         let number = number.clone();
         let outcome = run_with_timeout(system.runner, INSPECTION_TIMEOUT, move || {
-            inspect(open_device(&path, &number)?)
+            inspect(open_device(&path, &number)?, &signature)
         })?;
 
         let doubt = match outcome {
             Some(Ok(found)) => {
                 // An installation may have a marker in two file systems.
                 let mut new = found.installations;
-                new.retain(|new| new.build.is_none() || !result.installations.contains(new));
+                let known = &result.installations;
+                new.retain(|new| {
+                    new.build.is_none() || known.iter().all(|it| it.build != new.build)
+                });
                 result.installations.extend(new);
                 result.has_system_volume |= found.has_system_volume;
 
@@ -226,6 +238,18 @@ fn inspect_root_volume(device: &File) -> io::Result<DiskInspection> {
         inspection.doubt = search.err().map(|error| error.to_string());
     }
     Ok(inspection)
+}
+
+fn inspect_root_pool(mut device: File, found: &Signature) -> io::Result<DiskInspection> {
+    let comment = ZfsLabel::read(&mut device, found)?
+        .comment()
+        .unwrap_or_default();
+    Ok(DiskInspection {
+        installations: marker::installation_in_comment(&comment)
+            .into_iter()
+            .collect(),
+        ..DiskInspection::default()
+    })
 }
 
 /// CIAS is never installed on NTFS, so an unreadable one raises no doubt: it counts as data.

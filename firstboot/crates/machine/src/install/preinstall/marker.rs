@@ -4,6 +4,9 @@
 //! `/boot`. On Proxmox VE 9 that is inside LVM, so a second one is at the top of the ESP. Anybody
 //! may have written those file systems, so no link on them is followed and no text from them is
 //! shown unchecked.
+//!
+//! A ZFS pool also has the marker's name as its comment. ZFS copies that into the label of every disk
+//! that joins the pool, so a mirror's new half is marked even though its ESP is not.
 
 use std::io::{self, Read, Seek};
 
@@ -106,6 +109,14 @@ pub(crate) fn collect_installations(
         }
     }
     Ok(())
+}
+
+/// The installation that the comment of a ZFS pool names.
+pub(crate) fn installation_in_comment(comment: &str) -> Option<Installation> {
+    Some(Installation {
+        build: printable_name(comment.strip_prefix(MARKER_PREFIX)?),
+        site: None,
+    })
 }
 
 fn site_in_marker(text: &[u8]) -> Option<String> {

@@ -10,6 +10,7 @@ pub mod disk_rules;
 pub mod inspect;
 pub mod marker;
 pub mod media_check;
+mod mirror;
 mod operating_system;
 pub mod preconditions;
 mod recheck;
@@ -111,14 +112,14 @@ impl KernelArgs {
 /// What was decided, before anything is written.
 #[derive(Debug)]
 pub struct InstallDecision {
-    /// The system disk.
-    pub disk: Disk,
-    /// Volume groups to stop first; all of them lie on that disk alone.
+    /// The system disk, or both disks of a mirror.
+    pub disks: Vec<Disk>,
+    /// What each of these disks holds.
+    pub contents: Vec<DiskContent>,
+    /// Volume groups to stop first; all of them lie on these disks alone.
     pub volume_groups: Vec<String>,
-    /// Describes the CIAS installations on the disk, if any.
-    pub(crate) old_installations: Option<String>,
-    /// What the disk holds.
-    pub content: DiskContent,
+    /// Describes the CIAS installations on these disks.
+    pub(crate) old_installations: Vec<String>,
     /// One line for each disk seen.
     pub table: Vec<String>,
     /// The answers, without the password.
@@ -191,34 +192,44 @@ fn decide_locked(
     for line in &choice.table {
         log::debug!("{line}");
     }
-    let disk = choice.disk_or_refusal()?.clone();
-    let content = choice.content;
+    choice.ensure_made()?;
+    let chosen = choice.disks;
     let table = choice.table;
 
     let mapper_uuid = |name: &str| device_mapper_uuid(&system.root, name);
     let run_vgs = || Ok(system.runner.run(&list_volume_groups())?.stdout);
     let volume_groups =
-        preconditions::check_all(&disk, &inventory, &payload.build_id, mapper_uuid, run_vgs)
+        preconditions::check_all(&chosen, &inventory, &payload.build_id, mapper_uuid, run_vgs)
             .map_err(|error| with_disk_table(error, &table))?;
 
-    answers.disk = disk.path.to_string_lossy().into_owned();
-    let inspection = inventory.inspection(&disk);
-    let old_installations = inspection.and_then(DiskInspection::describe);
+    // Only the front end reads this answer, and its installer knows no mirrors.
+    answers.disk = join_paths(&chosen);
+    let found = || chosen.iter().filter_map(|disk| inventory.inspection(disk));
+    let old_installations = found().filter_map(DiskInspection::describe).collect();
     let mut site_countdown = site.install.countdown;
-    if inspection.is_some_and(|found| found.has_system_volume) {
+    if found().any(|found| found.has_system_volume) {
         site_countdown = site_countdown.max(MIN_COUNTDOWN_FOR_CHUNKS);
     }
     let countdown = kernel_args.countdown.unwrap_or(site_countdown);
     Ok(InstallDecision {
-        disk,
+        disks: chosen,
+        contents: choice.contents,
         volume_groups,
         old_installations,
-        content,
         table,
         answers,
         late_disks,
         countdown,
     })
+}
+
+/// Such as `/dev/sda and /dev/sdb`.
+pub(crate) fn join_paths(disks: &[Disk]) -> String {
+    let paths: Vec<_> = disks
+        .iter()
+        .map(|disk| disk.path.to_string_lossy())
+        .collect();
+    paths.join(" and ")
 }
 
 /// The site's filter for the system disk. `machine` is the server's entry in `[[nodes.machine]]`.
@@ -286,18 +297,21 @@ pub fn clear_after_countdown(
 ) -> Result<DiskLock> {
     preconditions::check_has_nic(facts)?;
 
-    let disk = &decision.disk;
-    let holds = decision
-        .content
-        .describe()
-        .map_or(String::new(), |what| format!("It holds {what}.\n"));
+    let mut losses = Vec::new();
+    for (disk, content) in decision.disks.iter().zip(&decision.contents) {
+        losses.push(format!("ALL DATA ON {} IS LOST.", disk.describe()));
+        losses.extend(content.describe().map(|what| format!("It holds {what}.")));
+    }
     console.print(&format!(
-        "\ncias: this server is installed now. ALL DATA ON {} IS LOST.\n{holds}{}",
-        disk.describe(),
+        "\ncias: this server is installed now. {}\n{}",
+        losses.join("\n"),
         decision.table.join("\n")
     ));
     console.countdown(
-        &format!("Press any key to stop. Erasing {} in", disk.path.display()),
+        &format!(
+            "Press any key to stop. Erasing {} in",
+            join_paths(&decision.disks)
+        ),
         decision.countdown,
     )?;
 
@@ -313,14 +327,20 @@ pub fn clear_after_countdown(
     .context("checking again after the countdown")?;
     recheck::ensure_unchanged(decision, &now)?;
 
-    clear::deactivate(system, disk, &decision.volume_groups)?;
+    clear::deactivate(system, &decision.disks, &decision.volume_groups)?;
     let order = if installer::of(Platform::of(&system.root)).boots_by_uefi() {
         WipeOrder::TableFirst
     } else {
         WipeOrder::PartitionsFirst
     };
-    clear::clear_disk_in_order(system, &reread_deactivated_disk(source, disk)?, order)?;
-    log::info!("{} is cleared", disk.describe());
+    let mut disks = Vec::new();
+    for disk in &decision.disks {
+        disks.push(reread_deactivated_disk(source, disk)?);
+    }
+    clear::clear_disks(system, &disks, order)?;
+    for disk in &disks {
+        log::info!("{} is cleared", disk.describe());
+    }
     Ok(lock)
 }
 
@@ -358,10 +378,11 @@ pub fn describe_decision(decision: &InstallDecision) -> String {
         .iter()
         .map(|group| format!("stop the volume group {group}\n"));
     let groups = groups.collect::<Vec<_>>().concat();
+    let disks: Vec<_> = decision.disks.iter().map(Disk::describe).collect();
     format!(
         "{}\n{groups}clear {} after {} s and install {} there\n",
         decision.table.join("\n"),
-        decision.disk.describe(),
+        disks.join(" and "),
         decision.countdown,
         decision.answers.fqdn
     )

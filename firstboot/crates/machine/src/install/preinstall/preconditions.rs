@@ -7,6 +7,7 @@ use cias_platform::installer::Installer;
 
 use super::choose::DiskInventory;
 use super::inspect::DiskInspection;
+use super::join_paths;
 use crate::facts::ServerFacts;
 use crate::facts::disks::Disk;
 use crate::facts::signatures::{Signature, SignatureKind};
@@ -14,31 +15,59 @@ use crate::facts::signatures::{Signature, SignatureKind};
 /// The volume group that Proxmox's installer creates. There cannot be a second one of that name.
 pub(crate) const PROXMOX_VOLUME_GROUP: &str = "pve";
 
-/// Checks all preconditions for the chosen disk, in order. Returns the volume groups to stop before
-/// it is cleared; all of them lie on that disk alone.
+/// Checks all preconditions for the `chosen` disks, in order. Returns the volume groups to stop
+/// before they are cleared; all of them lie on those disks alone.
 ///
 /// `mapper_uuid` returns the UUID of a device mapper device, and `run_vgs` the output that
 /// [`check_volume_groups`] reads.
 pub(crate) fn check_all(
-    disk: &Disk,
+    chosen: &[Disk],
     inventory: &DiskInventory,
     build_id: &str,
     mapper_uuid: impl Fn(&str) -> Option<String>,
     run_vgs: impl FnOnce() -> Result<String>,
 ) -> Result<Vec<String>> {
     let installer = inventory.rules.installer;
-    check_other_disks(disk, inventory.disks)?;
-    check_no_system_pool_elsewhere(disk, inventory.disks, installer)?;
-    check_holders(disk, mapper_uuid)?;
-    let groups = check_volume_groups(disk, &run_vgs()?)?;
-    check_not_installed(
-        disk,
-        inventory.inspections,
-        build_id,
-        inventory.may_reinstall,
-        installer,
-    )?;
+    for disk in chosen {
+        check_other_disks(disk, chosen, inventory.disks)?;
+    }
+    check_no_system_pool_elsewhere(chosen, inventory.disks, installer)?;
+    for disk in chosen {
+        check_holders(disk, &mapper_uuid)?;
+    }
+    let groups = check_volume_groups(chosen, &run_vgs()?)?;
+    for disk in chosen {
+        check_not_installed(
+            disk,
+            inventory.inspections,
+            build_id,
+            inventory.may_reinstall,
+            installer,
+        )?;
+    }
+    if inventory.rules.filesystem.is_zfs() && !inventory.may_reinstall {
+        check_no_root_pool(chosen, installer)?;
+    }
     Ok(groups)
+}
+
+fn is_among(name: &str, disks: &[Disk]) -> bool {
+    disks.iter().any(|disk| disk.name == name)
+}
+
+/// Refuses a root pool even if it has no marker. A node loses them when its ESPs are formatted and
+/// its pool gets another comment, and the files in the pool cannot be read from here.
+fn check_no_root_pool(chosen: &[Disk], installer: &dyn Installer) -> Result<()> {
+    let has_pool = |disk: &&Disk| disk.signatures().any(Signature::is_of_root_pool);
+    let Some(disk) = chosen.iter().find(has_pool) else {
+        return Ok(());
+    };
+    Err(ErrorClass::Refused.error(format!(
+        "{} carries a system on ZFS, which may be a node's or an unfinished installation: nothing was written; \
+         remove the install media to start it, or {} to erase it",
+        disk.path.display(),
+        installer.reinstall_advice()
+    )))
 }
 
 /// Refuses a server without a NIC: nobody could ever reach what is installed on it.
@@ -49,10 +78,10 @@ pub fn check_has_nic(facts: &ServerFacts) -> Result<()> {
 }
 
 /// Refuses if clearing `disk` would damage something on another disk, or if another disk would make
-/// Proxmox's installer fail later.
-pub(crate) fn check_other_disks(disk: &Disk, all: &[Disk]) -> Result<()> {
+/// Proxmox's installer fail later. The `chosen` disks are cleared together, and may share anything.
+pub(crate) fn check_other_disks(disk: &Disk, chosen: &[Disk], all: &[Disk]) -> Result<()> {
     let here = disk.path.display();
-    if !disk.sibling_disks.is_empty() {
+    if !disk.sibling_disks.iter().all(|name| is_among(name, chosen)) {
         let lie = if disk.holders.len() == 1 {
             "lies"
         } else {
@@ -66,12 +95,12 @@ pub(crate) fn check_other_disks(disk: &Disk, all: &[Disk]) -> Result<()> {
         )));
     }
 
-    for other in all.iter().filter(|other| other.name != disk.name) {
+    for other in all.iter().filter(|other| !is_among(&other.name, chosen)) {
         let there = other.path.display();
         for mine in disk.signatures() {
             if let Some(name) = other
                 .signatures()
-                .find_map(|theirs| shared_group(mine, theirs))
+                .find_map(|theirs| shared_pool_or_group(mine, theirs))
             {
                 return Err(ErrorClass::Refused.error(format!(
                     "{here} carries {mine} of {name}, which has another member on {there}: nothing was written; \
@@ -91,13 +120,13 @@ pub(crate) fn check_other_disks(disk: &Disk, all: &[Disk]) -> Result<()> {
         }
     }
 
-    check_no_members_missing(disk)
+    check_no_members_missing(disk, chosen)
 }
 
 /// Refuses if another disk has the ZFS pool of a Proxmox VE: the server's system is there, and
-/// would compete with a new one.
+/// would compete with a new one. To install on ZFS, Proxmox's installer would rename that pool.
 fn check_no_system_pool_elsewhere(
-    disk: &Disk,
+    chosen: &[Disk],
     all: &[Disk],
     installer: &dyn Installer,
 ) -> Result<()> {
@@ -107,7 +136,7 @@ fn check_no_system_pool_elsewhere(
     let is_of_pool = |found: &Signature| {
         found.kind == SignatureKind::Zfs && found.label.as_deref() == Some(pool)
     };
-    let mut others = all.iter().filter(|other| other.name != disk.name);
+    let mut others = all.iter().filter(|other| !is_among(&other.name, chosen));
     let Some(other) = others.find(|other| other.signatures().any(is_of_pool)) else {
         return Ok(());
     };
@@ -121,7 +150,7 @@ fn check_no_system_pool_elsewhere(
 
 /// Refuses a disk with a part of a file system whose other disks are missing: they may lie in a
 /// drawer, and would be worth nothing without this one.
-fn check_no_members_missing(disk: &Disk) -> Result<()> {
+fn check_no_members_missing(disk: &Disk, chosen: &[Disk]) -> Result<()> {
     for found in disk.signatures() {
         let Some(group) = &found.group else {
             continue;
@@ -130,8 +159,9 @@ fn check_no_members_missing(disk: &Disk) -> Result<()> {
             continue;
         };
 
-        let count = disk
-            .signatures()
+        let count = chosen
+            .iter()
+            .flat_map(Disk::signatures)
             .filter_map(|other| other.group.as_ref())
             .filter(|other| other.id == group.id)
             .count();
@@ -180,8 +210,18 @@ fn is_in_proxmox_group(found: &Signature) -> bool {
         .is_some_and(|group| group.name == PROXMOX_VOLUME_GROUP)
 }
 
-/// The name of the group that both signatures belong to, if any. Pools and firmware arrays whose id
-/// is not read all count as one.
+/// As [`shared_group`], but tells ZFS pools apart by their GUIDs.
+fn shared_pool_or_group(mine: &Signature, theirs: &Signature) -> Option<String> {
+    if mine.kind == SignatureKind::Zfs
+        && let (Some(a), Some(b)) = (&mine.uuid, &theirs.uuid)
+    {
+        return (a == b).then(|| format!("the pool with the GUID {a}"));
+    }
+    shared_group(mine, theirs)
+}
+
+/// The name of the group that both signatures belong to, if any. All pools count as one, and so do
+/// firmware arrays, whose id is not read.
 pub(crate) fn shared_group(mine: &Signature, theirs: &Signature) -> Option<String> {
     if mine.kind != theirs.kind {
         return None;
@@ -210,18 +250,21 @@ pub(crate) fn shared_group(mine: &Signature, theirs: &Signature) -> Option<Strin
 }
 
 /// Checks the output of `vgs -o vg_name,pv_name` (one `GROUP,DEVICE` per line), which also lists
-/// groups on RAID, where no signature shows. Returns the groups on the disk, which must be stopped
-/// before it is cleared.
+/// groups on RAID, where no signature shows. Returns the groups on the `chosen` disks, which must be
+/// stopped before those are cleared.
 ///
-/// Refuses a group that lies both on this disk and elsewhere, and a group named `pve` elsewhere.
-pub(crate) fn check_volume_groups(disk: &Disk, vgs: &str) -> Result<Vec<String>> {
-    let mut own_devices = vec![disk.path.to_string_lossy().into_owned()];
-    own_devices.extend(
-        disk.partitions
-            .iter()
-            .map(|part| part.path.to_string_lossy().into_owned()),
-    );
-    own_devices.extend(disk.holders.iter().map(|name| format!("/dev/{name}")));
+/// Refuses a group that lies both on these disks and elsewhere, and a group named `pve` elsewhere.
+pub(crate) fn check_volume_groups(chosen: &[Disk], vgs: &str) -> Result<Vec<String>> {
+    let mut own_devices = Vec::new();
+    for disk in chosen {
+        own_devices.push(disk.path.to_string_lossy().into_owned());
+        own_devices.extend(
+            disk.partitions
+                .iter()
+                .map(|part| part.path.to_string_lossy().into_owned()),
+        );
+        own_devices.extend(disk.holders.iter().map(|name| format!("/dev/{name}")));
+    }
 
     let unusable_output = |what: &str| {
         ErrorClass::Refused.error(format!(
@@ -237,11 +280,14 @@ pub(crate) fn check_volume_groups(disk: &Disk, vgs: &str) -> Result<Vec<String>>
         })
         .collect::<Result<_>>()?;
 
-    let unlisted = volume_groups_on(disk).find(|group| !rows.iter().any(|(name, _)| name == group));
+    let unlisted = chosen
+        .iter()
+        .flat_map(volume_groups_on)
+        .find(|group| !rows.iter().any(|(name, _)| name == group));
     if let Some(group) = unlisted {
         return Err(unusable_output(&format!(
             "does not list the group {group:?}, which is on {}",
-            disk.path.display()
+            join_paths(chosen)
         )));
     }
 
@@ -259,7 +305,7 @@ pub(crate) fn check_volume_groups(disk: &Disk, vgs: &str) -> Result<Vec<String>>
         if device.starts_with('/') && here.iter().any(|(name, _)| *name == group) {
             return Err(ErrorClass::Refused.error(format!(
                 "the volume group {group:?} lies on {} and on {device}: {advice}",
-                disk.path.display()
+                join_paths(chosen)
             )));
         }
     }

@@ -3,7 +3,7 @@
 
 use cias_host::outcome::ErrorClass;
 
-use super::InstallDecision;
+use super::{InstallDecision, join_paths};
 use crate::facts::disks::{Disk, format_gigabytes};
 
 /// Refuses if `now`, decided again after the countdown, differs from `before`. Other disks may
@@ -22,17 +22,28 @@ pub(crate) fn ensure_unchanged(
 }
 
 fn decision_difference(before: &InstallDecision, now: &InstallDecision) -> Option<String> {
-    let shown = before.disk.path.display();
-    if before.disk.path != now.disk.path {
-        Some(format!(
-            "{shown} was chosen, and now {} would be",
-            now.disk.path.display()
-        ))
-    } else if let Some(difference) = disk_difference(&before.disk, &now.disk) {
-        Some(format!(
-            "{shown} is no longer as it was when it was chosen: {difference}"
-        ))
-    } else if before.volume_groups != now.volume_groups {
+    let shown = join_paths(&before.disks);
+    let shown_now = join_paths(&now.disks);
+    if shown != shown_now {
+        let was = if before.disks.len() == 1 {
+            "was"
+        } else {
+            "were"
+        };
+        return Some(format!(
+            "{shown} {was} chosen, and now {shown_now} would be"
+        ));
+    }
+    for (before, now) in before.disks.iter().zip(&now.disks) {
+        if let Some(difference) = disk_difference(before, now) {
+            return Some(format!(
+                "{} is no longer as it was when it was chosen: {difference}",
+                before.path.display()
+            ));
+        }
+    }
+
+    if before.volume_groups != now.volume_groups {
         Some(format!(
             "the volume groups on {shown} are no longer as they were when it was chosen"
         ))

@@ -24,16 +24,16 @@ pub struct InstallForecast {
     /// One line for each disk: chosen, or why not.
     pub table: Vec<String>,
     /// The system disk, or why there is none.
-    pub system_disk: Result<ChosenDisk>,
+    pub system_disk: Result<ChosenDisks>,
 }
 
-/// The disk that would be cleared.
+/// The disk that would be cleared, or both disks of a mirror.
 #[derive(Debug)]
-pub struct ChosenDisk {
-    pub disk: Disk,
-    /// What would be lost.
-    pub content: DiskContent,
-    /// The volume groups on the disk, which would be stopped first.
+pub struct ChosenDisks {
+    pub disks: Vec<Disk>,
+    /// What would be lost on each of these disks.
+    pub contents: Vec<DiskContent>,
+    /// The volume groups on them, which would be stopped first.
     pub volume_groups: Vec<String>,
 }
 
@@ -61,19 +61,18 @@ pub fn forecast_install(
     };
     let choice = choose::choose_system_disk(&inventory, filter);
 
-    let system_disk = match choice.disk {
-        None => Err(ErrorClass::Refused.error(choice.problem)),
-        Some(disk) => {
-            let mapper_uuid = |name: &str| survey.installer.mapper_uuids.get(name).cloned();
-            let run_vgs = || Ok(predict_vgs_output(survey, &disks));
-            preconditions::check_all(disk, &inventory, NO_BUILD_ID, mapper_uuid, run_vgs).map(
-                |volume_groups| ChosenDisk {
-                    disk: disk.clone(),
-                    content: choice.content,
-                    volume_groups,
-                },
-            )
-        }
+    let system_disk = if let Some(problem) = choice.problem {
+        Err(ErrorClass::Refused.error(problem))
+    } else {
+        let mapper_uuid = |name: &str| survey.installer.mapper_uuids.get(name).cloned();
+        let run_vgs = || Ok(predict_vgs_output(survey, &disks));
+        preconditions::check_all(&choice.disks, &inventory, NO_BUILD_ID, mapper_uuid, run_vgs).map(
+            |volume_groups| ChosenDisks {
+                disks: choice.disks,
+                contents: choice.contents,
+                volume_groups,
+            },
+        )
     };
     InstallForecast {
         table: choice.table,

@@ -29,7 +29,8 @@ fn inventory(disks: &[Disk]) -> DiskInventory<'_> {
 
 fn chosen_name(disks: &[Disk], filter: &DiskFilter) -> Option<String> {
     choose_system_disk(&inventory(disks), filter)
-        .disk
+        .disks
+        .first()
         .map(|disk| disk.name.clone())
 }
 
@@ -49,7 +50,7 @@ fn exactly_one_fit_disk_is_chosen_and_two_need_a_pick() {
         );
     }
     let error = choose_system_disk(&inventory(&disks), &picking(""))
-        .disk_or_refusal()
+        .ensure_made()
         .unwrap_err();
     assert_eq!(ErrorClass::of(&error), ErrorClass::Refused);
     let text = error.to_string();
@@ -103,7 +104,7 @@ fn filters_narrow_and_the_table_says_which_one_did() {
     ] {
         let choice = choose_system_disk(&inventory(&disks), &filter);
         assert_eq!(
-            choice.disk.map(|disk| disk.name.as_str()),
+            choice.disks.first().map(|disk| disk.name.as_str()),
             Some(wanted),
             "{what}"
         );
@@ -188,7 +189,7 @@ fn what_must_never_be_touched_is_not_chosen_even_when_it_is_named() {
             ..picking("first")
         };
         let choice = choose_system_disk(&inventory(&disks), &named);
-        assert!(choice.disk.is_none(), "{what}");
+        assert!(choice.disks.is_empty(), "{what}");
         assert!(
             choice.table[0].ends_with(&format!("refused, {reason}")),
             "{what}: {}",
@@ -210,7 +211,7 @@ fn a_network_disk_must_be_named_by_serial_number_or_wwn() {
     };
     let choice = choose_system_disk(&inventory(&disks), &by_path);
     assert!(
-        choice.disk.is_none() && choice.table[0].contains("over iSCSI or Fibre Channel"),
+        choice.disks.is_empty() && choice.table[0].contains("over iSCSI or Fibre Channel"),
         "{choice:?}"
     );
     let by_serial = DiskFilter {
@@ -307,7 +308,7 @@ fn a_disk_with_data_is_taken_only_by_its_serial_number_or_world_wide_name() {
         ),
     ] {
         let choice = choose_system_disk(&inventory(&disks), &filter);
-        assert_eq!(choice.disk.is_some(), taken, "{what}: {choice:?}");
+        assert_eq!(choice.problem.is_none(), taken, "{what}: {choice:?}");
         if taken {
             assert!(
                 choice.table[0].ends_with(": chosen, it holds NTFS, 1.07 TB"),
@@ -317,7 +318,7 @@ fn a_disk_with_data_is_taken_only_by_its_serial_number_or_world_wide_name() {
         }
     }
     let text = choose_system_disk(&inventory(&disks), &picking(""))
-        .disk_or_refusal()
+        .ensure_made()
         .unwrap_err()
         .to_string();
     assert!(
@@ -362,7 +363,7 @@ fn an_old_system_is_not_taken_because_the_servers_own_is_not_known() {
             },
             &picking(pick),
         );
-        let text = choice.disk_or_refusal().expect_err(pick).to_string();
+        let text = choice.ensure_made().expect_err(pick).to_string();
         let start = "/dev/sda (a machine starts from it, and it holds no system that is known here: xfs, 1.0 GB) may be the";
         let end = "or take that disk out or, if nobody needs what is on it, overwrite its first and last 2 MiB with zeroes. Seen";
         assert!(text.starts_with(start) && text.contains(end), "{text}");
@@ -423,9 +424,9 @@ fn no_disk_is_chosen_while_one_of_the_servers_own_is_in_doubt() {
         ];
         change(&mut disks[0]);
         let choice = choose_system_disk(&inventory(&disks), &picking("largest"));
-        assert_eq!(choice.disk.is_none(), doubt, "{what}: {choice:?}");
+        assert_eq!(choice.disks.is_empty(), doubt, "{what}: {choice:?}");
         if doubt {
-            let text = choice.disk_or_refusal().unwrap_err().to_string();
+            let text = choice.ensure_made().unwrap_err().to_string();
             let start = "/dev/sda (";
             let way =
                 "name the system disk by its own serial number (install.disk.serial) or world";
@@ -472,7 +473,7 @@ fn a_failed_inspection_or_a_late_disk_also_raises_doubt() {
         ),
     ] {
         let text = choose_system_disk(&with_doubt, &picking("largest"))
-            .disk_or_refusal()
+            .ensure_made()
             .unwrap_err()
             .to_string();
         assert!(text.starts_with(wanted), "{text}");
@@ -484,8 +485,8 @@ fn a_failed_inspection_or_a_late_disk_also_raises_doubt() {
     };
     assert!(
         choose_system_disk(&with_reinstall, &picking("largest"))
-            .disk
-            .is_some(),
+            .problem
+            .is_none(),
         "a person said that it may be overwritten"
     );
     let choice = choose_system_disk(
@@ -579,7 +580,7 @@ fn the_controllers_serial_number_takes_neither_data_nor_a_disk_beside_one_in_dou
             ..picking("")
         };
         let text = choose_system_disk(&inventory(&disks), &by("PBOX"))
-            .disk_or_refusal()
+            .ensure_made()
             .expect_err(what)
             .to_string();
         assert!(text.contains(refusal), "{what}: {text}");
@@ -676,7 +677,7 @@ fn a_used_or_small_disk_is_passed_over_only_if_that_erases_no_other_system() {
             ..inventory(&disks)
         };
         let choice = choose_system_disk(&inventory, &site.install.disk);
-        assert_eq!(choice.disk.unwrap().name, wanted, "{rule} {sda:?} {sdb:?}");
+        assert_eq!(choice.disks[0].name, wanted, "{rule} {sda:?} {sdb:?}");
         assert_eq!(choice.table[0].contains("passed over"), wanted == "sdb");
     }
 }
@@ -710,8 +711,53 @@ fn consent_erases_any_data_but_a_clusters() {
                 ..picking("smallest")
             };
             let choice = choose_system_disk(&inventory, &filter);
-            let chosen = choice.disk.map(|disk| disk.name.as_str());
+            let chosen = choice.disks.first().map(|disk| disk.name.as_str());
             assert_eq!(chosen, wanted, "{erase_data} {sda:?} {sdb:?}");
+        }
+    }
+}
+
+#[test]
+fn a_mirror_gets_exactly_two_disks_of_matching_size() {
+    let smallest = "pick = 'smallest'";
+    let by_path = "path = '/dev/sdc'\nsecond_path = '/dev/sda'";
+    for (sizes, rule, wanted) in [
+        (&[100, 110][..], "", Ok("sda sdb")),
+        (&[111, 100], "", Err("may differ in size by a tenth")),
+        (&[100], smallest, Err("only /dev/sda is fit")),
+        (&[100, 100, 900], "", Err("3 disks are fit")),
+        (&[900, 100, 100], smallest, Ok("sdb sdc")),
+        (&[100, 900, 900], smallest, Err("may differ in size")),
+        (&[100, 900, 900], "pick = 'largest'", Ok("sdb sdc")),
+        (&[10, 10, 900], smallest, Ok("sda sdb")),
+        (&[100, 100, 100], smallest, Err("does not say which two")),
+        (&[100, 100, 100], "pick = 'first'", Ok("sda sdb")),
+        (&[100, 100, 100], by_path, Ok("sda sdc")),
+        (&[100, 100], by_path, Err("only /dev/sda is fit")),
+    ] {
+        let site = example_with(&format!(
+            "filesystem = 'zfs-mirror'\n[install.disk]\n{rule}"
+        ));
+        let disks: Vec<Disk> = ["sda", "sdb", "sdc"]
+            .iter()
+            .zip(sizes)
+            .map(|(name, gib)| disk(name, *gib))
+            .collect();
+        let inventory = DiskInventory {
+            rules: DiskRules::new(Platform::Pve9, true, &site),
+            ..inventory(&disks)
+        };
+
+        let choice = choose_system_disk(&inventory, &site.install.disk);
+        let names: Vec<&str> = choice.disks.iter().map(|disk| &*disk.name).collect();
+        assert_eq!(
+            names.join(" "),
+            wanted.unwrap_or_default(),
+            "{sizes:?} {rule}"
+        );
+        if let Err(wanted) = wanted {
+            let problem = choice.problem.unwrap();
+            assert!(problem.contains(wanted), "{problem}");
         }
     }
 }

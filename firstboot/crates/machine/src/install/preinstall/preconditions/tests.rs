@@ -7,7 +7,7 @@ use crate::facts::signatures::PartitionTable;
 use crate::install::preinstall::marker::Installation;
 
 fn assert_refused(disks: &[Disk], wanted: &str) {
-    let error = check_other_disks(&disks[0], disks).unwrap_err();
+    let error = check_other_disks(&disks[0], &disks[..1], disks).unwrap_err();
     assert_eq!(ErrorClass::of(&error), ErrorClass::Refused);
     assert!(error.to_string().contains(wanted), "{error}");
 }
@@ -18,12 +18,12 @@ fn a_group_with_a_member_on_another_disk_is_refused() {
         let mut disks = [disk("sda", 10), disk("sdb", 10)];
         disks[0].partitions = vec![partition("sda2", vec![member(kind, "data", "id-1")])];
         assert!(
-            check_other_disks(&disks[0], &disks).is_ok(),
+            check_other_disks(&disks[0], &disks[..1], &disks).is_ok(),
             "alone on the disk"
         );
         disks[1].partitions = vec![partition("sdb1", vec![member(kind, "data", "id-2")])];
         assert!(
-            check_other_disks(&disks[0], &disks).is_ok(),
+            check_other_disks(&disks[0], &disks[..1], &disks).is_ok(),
             "another group of that name"
         );
         disks[1].partitions = vec![partition("sdb1", vec![member(kind, "data", "id-1")])];
@@ -41,10 +41,13 @@ fn btrfs_member(disks: u64, id: &str) -> Signature {
 fn a_multi_device_btrfs_is_refused_unless_all_of_it_is_on_the_disk() {
     let mut disks = [disk("sda", 10), disk("sdb", 10)];
     disks[0].contents = DiskSignatures::Read(vec![btrfs_member(1, "a")]);
-    assert!(check_other_disks(&disks[0], &disks).is_ok(), "alone");
+    assert!(
+        check_other_disks(&disks[0], &disks[..1], &disks).is_ok(),
+        "alone"
+    );
     disks[1].partitions = vec![partition("sdb1", vec![btrfs_member(2, "b")])];
     assert!(
-        check_other_disks(&disks[0], &disks).is_ok(),
+        check_other_disks(&disks[0], &disks[..1], &disks).is_ok(),
         "another one elsewhere"
     );
     disks[1].partitions = vec![partition("sdb1", vec![btrfs_member(2, "a")])];
@@ -64,7 +67,7 @@ fn a_multi_device_btrfs_is_refused_unless_all_of_it_is_on_the_disk() {
         partition("sda2", vec![btrfs_member(2, "a")]),
     ];
     assert!(
-        check_other_disks(&disks[0], &disks).is_ok(),
+        check_other_disks(&disks[0], &disks[..1], &disks).is_ok(),
         "all of it is on the disk"
     );
 }
@@ -74,7 +77,7 @@ fn a_holder_that_spans_another_disk_is_refused() {
     let mut disks = [disk("sda", 10), disk("sdb", 10)];
     disks[0].holders = vec!["md0".into(), "dm-0".into()];
     assert!(
-        check_other_disks(&disks[0], &disks).is_ok(),
+        check_other_disks(&disks[0], &disks[..1], &disks).is_ok(),
         "on the disk alone"
     );
     disks[0].sibling_disks = vec!["sdb".into()];
@@ -114,7 +117,10 @@ fn only_arrays_and_volume_groups_can_be_stopped() {
 fn a_volume_group_that_is_not_read_may_be_any() {
     let mut disks = [disk("sda", 10), disk("sdb", 10)];
     disks[0].contents = DiskSignatures::Read(vec![member(SignatureKind::LvmPv, "", "")]);
-    assert!(check_other_disks(&disks[0], &disks).is_ok(), "alone");
+    assert!(
+        check_other_disks(&disks[0], &disks[..1], &disks).is_ok(),
+        "alone"
+    );
     disks[1].contents = DiskSignatures::Read(vec![member(SignatureKind::LvmPv, "data", "id-1")]);
     assert_refused(
         &disks,
@@ -126,7 +132,7 @@ fn a_volume_group_that_is_not_read_may_be_any() {
     assert_refused(&disks, "of a volume group that cannot be read");
     disks[1].contents = DiskSignatures::Read(vec![signature(SignatureKind::LvmPv)]);
     assert!(
-        check_other_disks(&disks[0], &disks).is_ok(),
+        check_other_disks(&disks[0], &disks[..1], &disks).is_ok(),
         "one that is in no group"
     );
 }
@@ -154,7 +160,7 @@ fn a_group_named_pve_on_another_disk_is_refused() {
         vec![member(SignatureKind::LvmPv, "pve", "old")],
     )];
     assert!(
-        check_other_disks(&disks[0], &disks).is_ok(),
+        check_other_disks(&disks[0], &disks[..1], &disks).is_ok(),
         "on the disk itself it is cleared"
     );
     disks[1].partitions = vec![partition(
@@ -182,7 +188,7 @@ fn listed_groups_are_stopped_or_refused() {
         ("  pve,/dev/sda2\n  pve,/dev/md1\n", None),
         ("  pve,/dev/sda21\n", None),
     ] {
-        let found = check_volume_groups(&disk, vgs);
+        let found = check_volume_groups(std::slice::from_ref(&disk), vgs);
         assert_eq!(
             found.as_ref().ok().map(Vec::len),
             stopped.map(<[_]>::len),
@@ -240,7 +246,7 @@ fn a_group_that_lvm_fails_to_list_is_refused() {
             partitions,
             ..disk("sda", 10)
         };
-        let found = check_volume_groups(&disk, vgs);
+        let found = check_volume_groups(std::slice::from_ref(&disk), vgs);
         assert_eq!(found.is_err(), stops, "{what}: {found:?}");
     }
 }
@@ -308,4 +314,27 @@ fn a_finished_installation_needs_cias_reinstall() {
             "{what}"
         );
     }
+}
+
+#[test]
+fn the_disks_of_a_mirror_may_share_an_array_and_a_group_only_with_each_other() {
+    let half = |name: &str, sibling: &str| Disk {
+        partitions: vec![partition(
+            &format!("{name}1"),
+            vec![member(SignatureKind::MdRaid, "host:0", "id")],
+        )],
+        holders: vec!["md0".into()],
+        sibling_disks: vec![sibling.into()],
+        ..disk(name, 10)
+    };
+    let disks = [half("sda", "sdb"), half("sdb", "sda"), half("sdc", "sda")];
+    let pair = &disks[..2];
+    check_other_disks(&pair[1], pair, pair).unwrap();
+    check_other_disks(&pair[1], pair, &disks).unwrap_err();
+
+    assert_eq!(
+        check_volume_groups(pair, "pve,/dev/sda\npve,/dev/sdb").unwrap(),
+        ["pve"]
+    );
+    check_volume_groups(pair, "data,/dev/sdb\ndata,/dev/sdc").unwrap_err();
 }

@@ -1,0 +1,104 @@
+//! Checks `install.filesystem` against the keys that need ZFS, or that ZFS cannot work with.
+
+use super::SiteValidator;
+use crate::{DiskFilter, values};
+
+/// The storage that Proxmox's installer defines on ZFS. Other sites may use the name.
+const STOCK_STORAGE: &str = "local-zfs";
+
+impl SiteValidator<'_> {
+    pub(super) fn check_zfs(&self) {
+        if self.findings.has_error("install.filesystem") {
+            return;
+        }
+        for (section, filter) in self.site.disk_filters() {
+            self.check_second_disk(&section, filter);
+        }
+
+        let install = &self.site.install;
+        if install.filesystem.is_zfs() {
+            self.check_no_lvm_keys();
+            self.check_stock_storage_name();
+        } else if !install.zfs.is_empty() {
+            self.findings.report_problem(
+                "install.zfs",
+                "the system is not installed on ZFS",
+                "set install.filesystem to \"zfs\" or \"zfs-mirror\", or remove these keys",
+            );
+        }
+    }
+
+    fn check_no_lvm_keys(&self) {
+        for (name, _) in &self.site.install.sizes {
+            if name != "hdsize" {
+                self.findings.report_problem(
+                    &format!("install.{name}"),
+                    "this is a size in LVM, and a system on ZFS has neither LVM nor swap",
+                    "remove the key",
+                );
+            }
+        }
+        if self.site.disks.system_volume_gib.is_some() {
+            self.findings.report_problem(
+                "disks.system_volume_gib",
+                "the volume needs LVM, which a system disk with ZFS does not have",
+                "remove the key and give each server a data disk, or set install.filesystem = \"ext4\"",
+            );
+        }
+    }
+
+    fn check_stock_storage_name(&self) {
+        let storage = self
+            .site
+            .storage
+            .iter()
+            .position(|it| it.name == STOCK_STORAGE);
+        let nas = self.site.nas.iter().position(|it| it.name == STOCK_STORAGE);
+        for (table, index) in [("storage", storage), ("nas", nas)] {
+            if let Some(index) = index {
+                self.findings.report_problem(
+                    &format!("{table}[{index}].name"),
+                    format!("the storage on the system disk is named {STOCK_STORAGE}"),
+                    "choose another name",
+                );
+            }
+        }
+    }
+
+    /// A key that fits only one disk comes twice for a mirror, and otherwise once.
+    fn check_second_disk(&self, section: &str, filter: &DiskFilter) {
+        let is_mirror = self.site.install.filesystem.is_mirror();
+        for (name, first, second) in [
+            ("path", &filter.path, &filter.second_path),
+            ("serial", &filter.serial, &filter.second_serial),
+            ("wwn", &filter.wwn, &filter.second_wwn),
+        ] {
+            let first_key = format!("{section}.{name}");
+            let second_key = format!("{section}.second_{name}");
+            if self.findings.has_error(&first_key) || self.findings.has_error(&second_key) {
+                continue;
+            }
+
+            match (first, second) {
+                (_, Some(_)) if !is_mirror => self.findings.report_problem(
+                    &second_key,
+                    "only a mirror has a second disk",
+                    "set install.filesystem = \"zfs-mirror\", or remove the key",
+                ),
+                (_, Some(_)) if first.is_none() || first == second => self.findings.report_problem(
+                    &second_key,
+                    "this names one disk, and a mirror needs two",
+                    format!("name the other one as {name}"),
+                ),
+                (Some(value), None) if is_mirror && !values::is_disk_pattern(value) => {
+                    self.findings.report_problem(
+                        &first_key,
+                        "this names one disk, and a mirror needs two",
+                        format!("name the other one as second_{name}"),
+                    );
+                }
+                _ => {}
+            }
+        }
+    }
+}
