@@ -15,7 +15,7 @@ use cias_platform::cluster::liveness;
 use cias_platform::cluster::snapshot::PmxcfsSnapshot;
 use cias_platform::network::pve_firewall;
 use cias_platform::programs::quiet_runner;
-use cias_platform::{apt, fencing, pmxcfs};
+use cias_platform::{apt, fencing, pmxcfs, zfs};
 use cias_site::Site;
 use cias_site::gateway::GatewayKind;
 
@@ -24,6 +24,7 @@ use super::corosync_restart;
 use super::disk_watcher::{DISK_CHECK_INTERVAL, DiskWatcher};
 use super::gateway_restart::{CRASH_CHECK_INTERVAL, GatewayRestarter};
 use super::ha_reset;
+use crate::ceph::ha_guests::HaRestarter;
 use crate::ceph::noout::{self, NooutKeeper};
 use crate::ceph::setup::{self, CephSetup};
 use crate::cluster::networks::{migration, moosefs_routes};
@@ -45,6 +46,7 @@ use crate::services::storage::reserve::{
     RESERVE_CHECK_INTERVAL, SHARED_RESERVE_CHECK_INTERVAL, keep_reserve_free,
     keep_shared_reserve_free,
 };
+use crate::services::zfs_root::esp;
 use crate::state::repeated_error::RepeatedError;
 use crate::state::role::MasterRole;
 use crate::state::step::Step;
@@ -88,6 +90,9 @@ const QDEVICE_RETRY_DELAY: Duration = Duration::from_mins(5);
 
 /// How often a node tells the cluster whether its mount has the password.
 const OPEN_MOUNT_CHECK_INTERVAL: Duration = Duration::from_secs(10);
+
+/// How often a node on ZFS looks for a new system disk, which lacks the installation's marker.
+const MARKER_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
 /// How often `/etc/pve` is copied.
 const SNAPSHOT_INTERVAL: Duration = Duration::from_mins(1);
@@ -162,9 +167,18 @@ pub(crate) fn start(root: &Sysroot) {
     }
     if root.is_real() && apt::gets_updates(root) {
         spawn_periodic(root, UPDATE_CHECK_INTERVAL, resume_update);
+        let restarter = RefCell::new(HaRestarter::default());
+        spawn_periodic(root, HA_CHECK_INTERVAL, move |root| {
+            restarter.borrow_mut().check(root)
+        });
         let keeper = RefCell::new(NooutKeeper::default());
         spawn_periodic(root, noout::CHECK_INTERVAL, move |root| {
             keeper.borrow_mut().check(root)
+        });
+    }
+    if zfs::root_dataset(root).is_some() {
+        spawn_periodic(root, MARKER_CHECK_INTERVAL, |root| {
+            esp::restore_markers(&System::new(root.clone(), &quiet_runner()))
         });
     }
     if pve_firewall::is_available(root) {

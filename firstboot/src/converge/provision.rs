@@ -24,6 +24,7 @@ use crate::services::mismatch::{self, ComparePackages};
 use crate::services::ntp::TimeServersStep;
 use crate::services::repository::RepositoryStep;
 use crate::services::storage::step::DefineStorages;
+use crate::services::zfs_root::ZfsRootStep;
 use crate::services::{declared, gateway, moosefs};
 use crate::state::journal::{JournalState, NodeRole};
 use crate::state::role::MasterRole;
@@ -46,12 +47,12 @@ pub(super) fn steps_to_run(
     state: &JournalState,
 ) -> Result<Vec<Box<dyn Step>>> {
     let defers_disks = site_file::defers_disks(root, state, &DataDisks::new(site))?;
-    Ok(ordered_steps(
-        site,
-        state,
-        MasterRole::of(root, state.role),
-        defers_disks,
-    ))
+    let mut steps = ordered_steps(site, state, MasterRole::of(root, state.role), defers_disks);
+    // First, so that no other step's failure keeps the marker from a new system disk.
+    if let Some(zfs_root) = ZfsRootStep::new(root) {
+        steps.insert(0, Box::new(zfs_root));
+    }
+    Ok(steps)
 }
 
 /// A node that `defers_disks` takes the cluster's site file before it touches a data disk.

@@ -244,8 +244,7 @@ fn keep_identity(
             }
             result => result?,
         }
-    } else if journal.state().system_disk_ids.is_empty() {
-        // Earlier versions did not record the disk.
+    } else if hardware::has_unrecorded_system_disk(journal.state(), &ids) {
         journal.update(|state| state.system_disk_ids = ids.system_disk_ids)?;
     }
 

@@ -3,6 +3,7 @@
 use anyhow::{Context, Result, ensure};
 use cias_host::outcome::ErrorClass;
 use cias_machine::facts::disks::format_gigabytes;
+use cias_platform::zfs;
 use nix::sys::statvfs::statvfs;
 
 use super::drain::{self, DRAIN_POLL_INTERVAL, STABLE_POLLS};
@@ -25,6 +26,9 @@ pub(crate) fn add(
     confirmation: Confirmation,
 ) -> Result<OperationReport> {
     let _lock = local_node.lock_operations()?;
+    if zfs::is_root_degraded(local_node.root)? {
+        log::warn!("the system's mirror lacks a disk: do not go on if {target} is its replacement");
+    }
     if local_node.site.ceph.enable {
         return add_osd(local_node, target, may_wipe, confirmation);
     }

@@ -329,6 +329,9 @@ pub(super) struct NodeHoldings {
     /// The guests that have files on the node's own disk.
     #[serde(rename = "local")]
     pub(crate) local_guests: BTreeSet<u32>,
+    /// Whether those include the guests on `local-zfs`, which release 0.3.0 does not look for.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_listed_zfs: bool,
     /// The cluster's nodes, as this one knows them.
     pub(crate) members: Vec<String>,
     /// The node whose rebuild has already reached this one.

@@ -14,3 +14,4 @@ pub(crate) mod ntp;
 pub(crate) mod recovery;
 pub(crate) mod repository;
 pub mod storage;
+pub(crate) mod zfs_root;

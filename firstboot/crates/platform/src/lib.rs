@@ -11,6 +11,7 @@ pub mod adoption;
 pub mod apt;
 pub mod backup_jobs;
 pub mod backup_server;
+pub mod boot_tool;
 pub mod ceph;
 pub mod clock;
 pub mod cluster;
@@ -36,5 +37,6 @@ pub mod reset;
 pub mod storage;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
+pub mod zfs;
 
 pub use platform::Platform;

@@ -32,7 +32,7 @@ pub fn reason(root: &Sysroot) -> Result<Option<String>> {
 }
 
 /// The pinned kernel, or else the newest.
-fn default_kernel(root: &Sysroot) -> Result<Option<String>> {
+pub fn default_kernel(root: &Sysroot) -> Result<Option<String>> {
     let pin = files::read_editable(&root.path(KERNEL_PIN))?.unwrap_or_default();
     let boot_files = root.try_list_dir("/boot")?;
     let kernels = boot_files

@@ -4,11 +4,20 @@ use anyhow::Result;
 use cias_host::files;
 use cias_host::system::Sysroot;
 
+use crate::cluster::snapshot::PmxcfsSnapshot;
 use crate::guests::config;
 use crate::pmxcfs;
 use crate::storage::parse_storage_cfg;
 
 pub(crate) const REPLICATION_CFG: &str = "/etc/pve/replication.cfg";
+
+/// Whether a job in `files` replicates the guest `id`.
+pub fn has_job(files: &PmxcfsSnapshot, id: u32) -> bool {
+    files.0.get("replication.cfg").is_some_and(|file| {
+        let jobs = parse_storage_cfg(&file.text);
+        jobs.keys().any(|job| job.starts_with(&format!("{id}-")))
+    })
+}
 
 /// The ids, such as `101-0`, of the jobs that replicate from or to `node`, even disabled ones.
 pub fn jobs_of_node(root: &Sysroot, node: &str) -> Result<Vec<String>> {

@@ -108,6 +108,13 @@ pub(crate) fn is_identity_complete(state: &JournalState) -> bool {
             .is_some_and(is_complete)
 }
 
+/// Earlier versions recorded no system disk, and the disks of a mirror are replaced one by one.
+pub(crate) fn has_unrecorded_system_disk(known: &JournalState, ids: &ServerIds) -> bool {
+    let (then, now) = (&known.system_disk_ids, &ids.system_disk_ids);
+    let has_new_disk = now.iter().any(|id| !then.contains(id));
+    then.is_empty() || (has_new_disk && system_disk::is_same_disk(then, now))
+}
+
 /// Compares this server with the one in the journal. After a repair the same server may have
 /// another serial number or some other NICs.
 pub(crate) fn compare_hardware(known: &JournalState, ids: &ServerIds) -> HardwareMatch {

@@ -44,7 +44,7 @@ pub(crate) struct SetAsideCopy {
     pub(crate) node: String,
     /// The text of the guest's configuration, with its snapshots.
     pub(crate) config: String,
-    /// Disks on shared storage, and those on ZFS for example, keep their names, and are not listed
+    /// Disks on shared storage, and those on Btrfs for example, keep their names, and are not listed
     /// here.
     pub(crate) files: Vec<RenamedFile>,
     /// Whether all `files` have been renamed.
@@ -417,7 +417,9 @@ impl SetAsideCopy {
 
         let is_renamed = |volume: &Volume| {
             let name = local_disk::name_of(volume);
-            self.files.iter().any(|file| name == Some(&file.original))
+            self.files
+                .iter()
+                .any(|file| name.as_ref() == Some(&file.original))
         };
         let guest = self.guest(root).unwrap_or_default();
         for disk in guest.volumes_with_role(VolumeRole::Disk) {
@@ -444,7 +446,7 @@ impl SetAsideCopy {
         if root.exists(&config_file) {
             let current = GuestConfig::read(root, &config_file)?;
             let volumes = current.volumes.into_iter().chain(current.snapshot_volumes);
-            paths_in_use.extend(volumes.filter_map(|volume| local_disk::name_of(&volume).cloned()));
+            paths_in_use.extend(volumes.filter_map(|volume| local_disk::name_of(&volume)));
         }
         // Only an earlier revert that was interrupted leaves the guest without a configuration.
         let was_interrupted = config::find_guest(root, self.id)?.is_none();

@@ -375,6 +375,57 @@ fn on_pve9_logical_volumes_are_set_aside_with_their_snapshots_and_come_back() {
 }
 
 #[test]
+fn on_pve9_datasets_are_set_aside_and_come_back() {
+    let tree = cluster();
+    let root = tree.root();
+    mark_as_pve9(&root);
+    let pool_state = "/proc/spl/kstat/zfs/rpool/state";
+    put(&root, pool_state, "ONLINE");
+    put(
+        &root,
+        "/etc/pve/storage.cfg",
+        "zfspool: local-zfs\n\tpool rpool/data\n",
+    );
+    let guest = "scsi0: local-zfs:base-9-disk-0/vm-101-disk-0\n";
+    put(&root, &config::set_aside_vm_file("a", 101), guest);
+
+    let before = "rpool/data\nrpool/data/base-9-disk-0\nrpool/data/vm-101-disk-0\n";
+    let datasets = Arc::new(Mutex::new(before.to_owned()));
+    let shared = datasets.clone();
+    let fake = Pve9Fake::default().answers("zfs", move |line| {
+        let mut all = shared.lock().unwrap();
+        if let [_, "rename", from, to] = line.split(' ').collect::<Vec<_>>()[..] {
+            *all = all.replace(from, to);
+        }
+        Output {
+            stdout: all.clone(),
+            ..Output::default()
+        }
+    });
+    let system = fake.on(root.clone());
+
+    let leftover = returned::leftovers(&root, "a", &[]).unwrap().remove(0);
+    let copy = returned::retire_old_copy(&system, "a", &leftover)
+        .unwrap()
+        .unwrap();
+    let time = copy.name.split('-').nth(1).unwrap();
+    assert_eq!(
+        *datasets.lock().unwrap(),
+        before.replace("/vm-", &format!("/set-aside-{time}-vm-"))
+    );
+    assert!(!copy.describe(&root).contains("not renamed"));
+
+    // The copy in an exported pool is not a deleted one.
+    std::fs::remove_file(root.path(pool_state)).unwrap();
+    set_aside::forget_deleted(&system, "a").unwrap();
+    put(&root, pool_state, "ONLINE");
+    assert_eq!(set_aside::on_node(&system, "a").unwrap().len(), 1);
+
+    copy.reinstate(&system).unwrap();
+    assert_eq!(*datasets.lock().unwrap(), before);
+}
+
+#[test]
 fn a_server_that_was_removed_twice_finds_the_disks_of_its_last_removal() {
     let tree = cluster();
     let root = tree.root();

@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use cias_platform::cluster::snapshot::SnapshotFile;
 use cias_platform::cluster::{ClusterStack, ha_fencing};
-use cias_platform::guests::{GuestKind, config, lvm};
-use cias_platform::pmxcfs;
+use cias_platform::guests::{GuestKind, config, datasets, lvm};
+use cias_platform::{pmxcfs, replication};
 
 use crate::master::guests::moves;
 use crate::operations::request::NodeHoldings;
@@ -246,10 +246,15 @@ fn choose_owner<'a>(
             .map(|(name, _)| name.as_str())
             .collect::<Vec<_>>()
     };
-    let prefixes = [
+    let mut prefixes = vec![
         format!(" local:{id}/"),
         format!(" {}:", lvm::DEFAULT_STORAGE),
     ];
+    // A replica has the name of the guest's disk, but older data.
+    let is_replicated = all.values().any(|it| replication::has_job(&it.files, id));
+    if !is_replicated && all.get(last_owner).is_some_and(|it| it.has_listed_zfs) {
+        prefixes.push(format!(" {}:", datasets::DEFAULT_STORAGE));
+    }
     let is_local = |line: &str| {
         prefixes.iter().any(|prefix| line.contains(prefix))
             && !line.starts_with("unused")
@@ -448,6 +453,28 @@ mod tests {
                 .map(lvm::guest_on_default_storage),
             [Some(101), None]
         );
+    }
+
+    #[test]
+    fn a_guest_on_local_zfs_follows_its_disks_but_no_replica_or_leftover() {
+        for (has_listed_zfs, jobs, wanted) in [
+            (true, "local: 1010-0", "b"),
+            (true, "local: 101-0", "a"),
+            (false, "", "a"),
+        ] {
+            let mut owner = NodeHoldings {
+                has_listed_zfs,
+                ..holdings("")
+            };
+            let file = SnapshotFile {
+                modified: 0,
+                text: jobs.to_owned(),
+            };
+            owner.files.0.insert("replication.cfg".to_owned(), file);
+            let all = [("a".to_owned(), owner), ("b".to_owned(), holdings("disk"))].into();
+            let config = "rootfs: local-zfs:subvol-101-disk-0";
+            assert_eq!(choose_owner(&all, 101, "a", config), Ok(wanted));
+        }
     }
 
     #[test]

@@ -11,8 +11,8 @@ use cias_platform::cluster::liveness::NotLive;
 use cias_platform::cluster::members::{Members, is_cluster_configured};
 use cias_platform::cluster::snapshot::PmxcfsSnapshot;
 use cias_platform::cluster::{self, durability, ha_fencing, liveness, pvecm, stack};
-use cias_platform::guests::{GuestKind, host, local, lvm};
-use cias_platform::pmxcfs;
+use cias_platform::guests::{GuestKind, datasets, host, local, lvm};
+use cias_platform::{pmxcfs, zfs};
 
 use crate::cluster::database;
 use crate::cluster::enrol::protocol::JoinWelcome;
@@ -88,6 +88,7 @@ fn read_holdings(local_node: &LocalNode) -> Result<NodeHoldings> {
         files,
         running_guests: running,
         local_guests,
+        has_listed_zfs: zfs::root_dataset(root).is_some(),
         members: peers::all(root)?
             .into_iter()
             .map(|peer| peer.name)
@@ -152,6 +153,12 @@ fn guests_with_local_disks(system: &System, files: &PmxcfsSnapshot) -> Result<BT
                 .iter()
                 .filter_map(|volume| lvm::guest_on_default_storage(volume)),
         );
+    }
+
+    if let Some(root_dataset) = zfs::root_dataset(root) {
+        for dataset in datasets::list(system, zfs::pool_of(&root_dataset))? {
+            guests.extend(datasets::guest_on_default_storage(&dataset));
+        }
     }
     Ok(guests)
 }

@@ -62,12 +62,14 @@ const HARMLESS: &[&str] = &[
 
 /// Space that is running short is harmless, unlike a file system that is full or unreadable. So
 /// are those of Ceph's warnings that concern neither its daemons nor its copies.
-const HARMLESS_AS_WARNING: [&str; 7] = [
+const HARMLESS_AS_WARNING: [&str; 9] = [
     "ceph-check",
     "ceph-space",
     "space",
     "data-space",
     "thin-pool",
+    "zfs-space",
+    "zfs-sync",
     "moosefs",
     "moosefs-reserve",
 ];

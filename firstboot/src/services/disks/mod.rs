@@ -33,10 +33,10 @@ use cias_machine::data_disks::decide::{WipePolicy, labelled_ext};
 use cias_machine::data_disks::{
     DATA_DIR, DataDiskPolicy, DiskVerdict, FormatRecord, PlannedDisk, data_name, plan_data_disks,
 };
-use cias_machine::facts::disks::{Disk, DiskSource, SYSTEM_VOLUME_PATH};
+use cias_machine::facts::disks::{Disk, DiskSignatures, DiskSource, SYSTEM_VOLUME_PATH};
 use cias_machine::install::preinstall::disk_lock::DiskLock;
 use cias_machine::install::preinstall::{disk_lock, inspect};
-use cias_platform::{Platform, pmxcfs};
+use cias_platform::{Platform, pmxcfs, zfs};
 use cias_site::Site;
 pub(crate) use claims::is_same_device;
 use errors::ErrorTask;
@@ -47,6 +47,7 @@ use record::DiskRecord;
 use crate::cluster::site_file;
 use crate::notify::{self, Event, event::EventKind};
 use crate::services::moosefs::rival::configured_disks;
+use crate::services::zfs_root;
 use crate::state::journal;
 use crate::state::step::{EXPECTED_LONG_STEP_DURATION, Step, StepFinding};
 
@@ -127,7 +128,7 @@ impl DataDisks {
         }
 
         let root = &system.root;
-        let waits = self.site.disks.first_setup_only && !is_first_setup(root)?;
+        let waits = self.later_disks_wait(root)? && !is_first_setup(root)?;
         let mut plan = self.plan(system, waits.then_some(WipePolicy::OnRequest), lock)?;
 
         // A site file that this node has missed may spare a disk which its own would format.
@@ -148,6 +149,19 @@ impl DataDisks {
                     let path = planned.disk.path.display();
                     planned.refuse(format!(
                         "the plan of `cias setup` did not name it; `cias disk add {path}` formats it"
+                    ));
+                }
+            }
+        }
+
+        if zfs::is_root_degraded(root)? {
+            for planned in &mut plan {
+                let is_readable = matches!(planned.disk.contents, DiskSignatures::Read(_));
+                let is_blank = is_readable && planned.disk.is_blank_or_wiped();
+                if planned.verdict == DiskVerdict::Format || is_blank {
+                    let path = planned.disk.path.display();
+                    planned.refuse(format!(
+                        "it may be meant to replace the failed system disk; if not, run `cias disk add {path}`"
                     ));
                 }
             }
@@ -294,10 +308,17 @@ impl DataDisks {
         notify::send_event(system, &self.site, event);
     }
 
+    /// On a mirrored system, any later disk may be the replacement of a system disk.
+    fn later_disks_wait(&self, root: &Sysroot) -> Result<bool> {
+        Ok(self.site.disks.first_setup_only
+            || self.site.install.filesystem.is_mirror()
+            || zfs_root::is_mirrored(root)?)
+    }
+
     /// Whether the end of the first setup is still to be recorded. The journal would not do, because
     /// a node that was removed begins a new one.
     fn must_record_first_setup(&self, root: &Sysroot) -> Result<bool> {
-        Ok(self.site.disks.first_setup_only && !DiskRecord::read(root)?.is_first_setup_over)
+        Ok(self.later_disks_wait(root)? && !DiskRecord::read(root)?.is_first_setup_over)
     }
 }
 

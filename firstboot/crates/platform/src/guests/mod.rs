@@ -4,6 +4,7 @@ pub mod archive_link;
 mod binding_keys;
 pub mod commands;
 pub mod config;
+pub mod datasets;
 pub mod ha;
 pub mod host;
 pub mod list;

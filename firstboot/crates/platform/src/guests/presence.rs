@@ -8,8 +8,9 @@ use cias_host::system::{Sysroot, System};
 use cias_host::{files, mounts};
 
 use super::volume::{LOCAL_STORAGE_PATH, Storages, Volume};
-use super::{host, lvm};
+use super::{datasets, host, lvm};
 use crate::storage::{MOOSEFS_MOUNT_POINT, Storage};
+use crate::zfs;
 
 /// How long a shared storage may take to answer.
 const MOUNT_TIMEOUT: Duration = Duration::from_secs(20);
@@ -27,6 +28,9 @@ pub enum VolumeState {
 pub fn state_of(system: &System, storages: &Storages, volume: &Volume) -> VolumeState {
     if let Some(name) = &volume.logical_volume {
         return state_of_logical_volume(system, name);
+    }
+    if let Some(name) = &volume.dataset {
+        return state_of_dataset(system, name);
     }
     let Some(path) = &volume.path else {
         return VolumeState::Unknown;
@@ -48,6 +52,9 @@ pub fn state_of(system: &System, storages: &Storages, volume: &Volume) -> Volume
         || storage.and_then(Storage::directory).map(Path::new) == Some(Path::new(&mount_point));
     let is_built_in = volume.storage.as_deref().is_none_or(|name| name == "local")
         && Path::new(path).starts_with(LOCAL_STORAGE_PATH);
+    if is_built_in && mount_point == "/" && may_have_local_dataset(system) {
+        return VolumeState::Unknown;
+    }
     let has_proof = is_storage_mounted || is_built_in || has_guests_directory(root, volume, path);
     if has_proof && !may_be_hidden(root, path, &mount_point) {
         VolumeState::Missing
@@ -72,6 +79,19 @@ fn state_of_logical_volume(system: &System, name: &str) -> VolumeState {
     } else {
         VolumeState::Unknown
     }
+}
+
+fn state_of_dataset(system: &System, name: &str) -> VolumeState {
+    match datasets::list(system, zfs::pool_of(name)) {
+        Ok(all) if all.contains(name) => VolumeState::Present,
+        Ok(all) if all.contains(datasets::parent_of(name)) => VolumeState::Missing,
+        _ => VolumeState::Unknown,
+    }
+}
+
+/// Whether the storage `local` may belong on a dataset of its own, which `/etc/fstab` would not show.
+fn may_have_local_dataset(system: &System) -> bool {
+    datasets::exists(system, datasets::LOCAL_STORAGE_DATASET).unwrap_or(true)
 }
 
 fn innermost_mount_point(root: &Sysroot, path: &str) -> String {
@@ -121,7 +141,8 @@ mod tests {
     use crate::testing::mark_as_pve9;
 
     const STORAGES: &str = "dir: ssd\n\tpath /srv/ssd\n\nnfs: nas\n\tpath /mnt/pve/nas\n\n\
-        lvmthin: local-lvm\n\tvgname pve\n\nlvm: usb\n\tvgname usb\n\nzfspool: tank\n";
+        lvmthin: local-lvm\n\tvgname pve\n\nlvm: usb\n\tvgname usb\n\nzfspool: tank\n\tpool tank\n\n\
+        zfspool: local-zfs\n\tpool rpool/data\n";
 
     fn state(name: &str, files: &str, fake: &Pve9Fake) -> VolumeState {
         let tree = Tree::from_text(files);
@@ -153,6 +174,30 @@ mod tests {
             let fake = Pve9Fake::default().prints("lvs", "  pve/data\n  pve/vm-1-disk-0\n");
             assert_eq!(state(name, files, &fake), wanted, "{name} with {files}");
         }
+    }
+
+    #[test]
+    fn a_volume_on_zfs_is_missing_only_from_a_dataset_that_is_there() {
+        let pool = "/proc/spl/kstat/zfs/rpool/state = ONLINE\n";
+        let all = "rpool\nrpool/data\nrpool/data/vm-1-disk-0\nrpool/var-lib-vz\n";
+        for (name, files, wanted) in [
+            ("local-zfs:vm-1-disk-0", "", Present),
+            ("local-zfs:base-9-disk-0/vm-1-disk-0", "", Present),
+            ("local-zfs:subvol-1-disk-0", "", Missing),
+            ("tank:vm-1-disk-0", "", Unknown),
+            ("local:1/a.raw", "", Unknown),
+            ("local:1/a.raw", "/proc/mounts = r /var/lib/vz zfs", Missing),
+        ] {
+            let fake = Pve9Fake::default().prints("zfs list", all);
+            assert_eq!(
+                state(name, &format!("{pool}{files}"), &fake),
+                wanted,
+                "{name} with {files}"
+            );
+        }
+
+        let fake = Pve9Fake::default().fails("zfs list", 1, "I/O error");
+        assert_eq!(state("local-zfs:vm-1-disk-1", pool, &fake), Unknown);
     }
 
     #[test]

@@ -90,6 +90,8 @@ pub struct Volume {
     pub path: Option<String>,
     /// `GROUP/VOLUME`, if the volume is on LVM.
     pub logical_volume: Option<String>,
+    /// The volume's dataset, if it is in a ZFS pool of the node.
+    pub dataset: Option<String>,
     pub location: VolumeLocation,
 }
 
@@ -143,6 +145,7 @@ impl Volume {
             volume.logical_volume = storage
                 .and_then(|storage| storage.properties.get("vgname"))
                 .map(|group| format!("{group}/{inside}"));
+            volume.dataset = storage.and_then(|storage| dataset_in_storage(storage, inside));
             volume.location = storage.map_or(VolumeLocation::Local, VolumeLocation::of);
         }
         Some(volume)
@@ -178,6 +181,7 @@ impl Volume {
             storage_type: String::new(),
             path: path.starts_with('/').then(|| path.to_owned()),
             logical_volume: None,
+            dataset: None,
             location,
         }
     }
@@ -219,6 +223,13 @@ fn storage_containing<'s>(path: &str, storages: &'s Storages) -> Option<(&'s Str
                 .is_some_and(|directory| Path::new(path).starts_with(directory))
         })
         .max_by_key(|(_, storage)| storage.directory().map(str::len))
+}
+
+fn dataset_in_storage(storage: &Storage, volume: &str) -> Option<String> {
+    let parent = storage.properties.get("pool")?;
+    // A linked clone's name begins with its base image.
+    let name = volume.rsplit('/').next()?;
+    (storage.kind == "zfspool").then(|| format!("{parent}/{name}"))
 }
 
 fn file_in_storage(directory: &str, volume: &str) -> Option<String> {

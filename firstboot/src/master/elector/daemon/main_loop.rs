@@ -10,6 +10,7 @@ use cias_host::runner::{Command, Runner};
 use cias_host::system::Sysroot;
 use cias_host::{clock, files, logging, watchdog};
 use cias_machine::facts::Hardware;
+use cias_platform::zfs;
 use nix::sys::mman::{MlockAllFlags, mlockall};
 
 use super::ElectionDaemon;
@@ -110,7 +111,9 @@ fn start_daemon(node: &VotingNode) -> Result<ElectionDaemon<'_, RealMachine<'_>>
     }
 
     let mut daemon = ElectionDaemon::new(&node.site, &node.identity, machine, participant, last)?;
-    daemon.fencer.state.heartbeat.memory_mib = Hardware::read(root).memory >> 20;
+    // Other nodes plan with this figure, so it leaves out what guests cannot have.
+    let memory = Hardware::read(root).memory;
+    daemon.fencer.state.heartbeat.memory_mib = (memory - zfs::arc_bytes(root, memory)) >> 20;
     Ok(daemon)
 }
 

@@ -38,6 +38,7 @@ mod storage_access;
 mod survival;
 pub(crate) mod unfinished;
 mod write;
+mod zfs;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -74,13 +75,17 @@ pub(crate) static PROBES: &[Probe] = &[
     Probe::new(Disks, "file-systems", 15, || Box::new(disks::check_file_systems)).instant(),
     Probe::new(Disks, "mounts", 10, || Box::new(disks::check_mounted)),
     Probe::new(Disks, "smart", 40, || Box::new(smart::check)).certain(),
+    Probe::new(Disks, "zfs-pools", 20, || Box::new(zfs::check_pools)).instant(),
+    Probe::new(Disks, "esp", 30, || Box::new(zfs::check_esps)).instant().confirmed_after(180),
     Probe::new(Disks, "slow-disks", 15, stateful::<slow_storage::SlowDisks>).certain(),
     Probe::new(Writes, "packet-loss", 5, stateful::<slow_storage::PacketLoss>).certain(),
     Probe::new(Space, "space", 15, || Box::new(space::check_file_systems)).instant(),
     Probe::new(Space, "thin-pools", 30, || Box::new(space::check_thin_pools)).certain(),
+    Probe::new(Space, "zfs-space", 30, || Box::new(space::check_zfs_pools)).instant(),
     Probe::new(Space, "moosefs", 10, stateful::<space::MooseFsSpace>).of_site(),
     Probe::new(Cluster, ceph::CEPH_PROBE, 15, stateful::<ceph::CephHealth>).of_site().confirmed_after(45),
     Probe::new(Writes, "ceph-writes", 5, || Box::new(ceph::CephShare(Writes))).of_site().confirmed_after(45),
+    Probe::new(Writes, crate::ceph::health::ACCESS_PROBE, 20, || Box::new(ceph::check_writes)).on_other_nodes().confirmed_after(45),
     Probe::new(Disks, "ceph-disks", 5, || Box::new(ceph::CephShare(Disks))).of_site().confirmed_after(45),
     Probe::new(Space, "ceph-space", 5, || Box::new(ceph::CephShare(Space))).of_site(),
     Probe::new(Redundancy, "ceph-redundancy", 5, || Box::new(ceph::CephShare(Redundancy))).of_site().confirmed_after(45),
@@ -185,6 +190,8 @@ pub(super) enum Schedule {
     OnRealMachine,
     /// Each node runs this probe of the site for its own page.
     OnEveryNode,
+    /// Each node but the Master runs this probe of the site for its own status, and mails nothing.
+    OnOtherNodes,
     Never,
 }
 
@@ -289,6 +296,11 @@ impl Probe {
 
     const fn of_view(mut self) -> Self {
         self.schedule = Schedule::OnEveryNode;
+        self.of_site().compared()
+    }
+
+    const fn on_other_nodes(mut self) -> Self {
+        self.schedule = Schedule::OnOtherNodes;
         self.of_site().compared()
     }
 

@@ -1,4 +1,4 @@
-//! Whether this node's file systems and thin pools, and `MooseFS`, have free space.
+//! Whether this node's file systems and pools, and `MooseFS`, have free space.
 
 use std::time::Duration;
 
@@ -7,6 +7,7 @@ use cias_host::mounts;
 use cias_host::runner::Command;
 use cias_host::system::{Sysroot, System};
 use cias_machine::facts::disks::format_gigabytes;
+use cias_platform::zfs::{self, DatasetProperties};
 use cias_status_page::promises::{Problem, PromiseState};
 use nix::sys::statvfs::statvfs;
 
@@ -128,6 +129,38 @@ pub(super) fn check_file_systems(system: &System, _: &ProbedNode) -> Result<Outc
         }
     }
     Ok(Some(problems))
+}
+
+/// Measures each pool's top dataset. `zpool list` would count reservations and parity as free.
+pub(super) fn check_zfs_pools(system: &System, _: &ProbedNode) -> Result<Outcome> {
+    let pools = zfs::pools(&system.root)?;
+    let mut problems = Vec::new();
+    for pool in &pools {
+        // Another probe reports a pool that has stopped, and `zfs` might wait for it.
+        let state = zfs::pool_state(&system.root, pool)?;
+        if state != zfs::ONLINE && state != zfs::DEGRADED {
+            continue;
+        }
+
+        let found = DatasetProperties::read(system, pool)?;
+        let space = SpaceUsage {
+            used_bytes: found.used_bytes,
+            free_bytes: found.free_bytes,
+            used_inodes: 0,
+            free_inodes: 0,
+        };
+        if let Some((state, shortage)) = space.shortage() {
+            let message = format!(
+                "the ZFS pool {pool} {shortage}: when it is full, guests with disks on it stop. \
+                 The command shows what volumes and snapshots take"
+            );
+            problems.push(
+                Problem::new(state, format!("zfs-space:{pool}"), message)
+                    .with_command(format!("zfs list -r -o space {pool}")),
+            );
+        }
+    }
+    Ok((!pools.is_empty()).then_some(problems))
 }
 
 /// Asks the kernel. `lvs` would read every disk, and take LVM's lock.

@@ -3,13 +3,17 @@
 //! A mounted LVM volume puts every disk below it in use. sysfs links downwards by `slaves/` and
 //! upwards by `holders/`; partitions are subdirectories of their disk.
 
+use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use anyhow::{Context, Result};
 use cias_host::files;
+use cias_host::system::Sysroot;
+use cias_platform::zfs;
 
 use super::{DiskSource, SYSTEM_VOLUME_MAPPER_NAME};
+use crate::facts::signatures::{Signature, SignatureKind};
 
 /// A disk that holds one of these file systems is a system disk.
 const SYSTEM_MOUNT_POINTS: [&str; 4] = ["/", "/boot", "/usr", "/var"];
@@ -40,23 +44,13 @@ struct MountEntry {
     fs_type: String,
 }
 
-impl MountEntry {
-    /// The path of the mounted device. ZFS names a data set instead, so one disk of its pool stands
-    /// for it: udev links that disk by the pool's name.
-    fn device_path(&self) -> String {
-        if self.fs_type != "zfs" {
-            return self.source.clone();
-        }
-        let pool = self.source.split('/').next().unwrap_or_default();
-        format!("/dev/disk/by-label/{pool}")
-    }
-}
-
 /// All block devices, and what uses them.
 pub(super) struct DeviceStack {
     devices: BTreeMap<String, BlockDevice>,
     /// The mounts and swap of each disk, by its name.
     usage_by_disk: BTreeMap<String, DiskUsage>,
+    /// The GUID of the ZFS pool that holds `/`.
+    root_pool: Option<String>,
 }
 
 /// What uses one disk.
@@ -72,7 +66,10 @@ pub(super) struct DiskUsage {
 
 impl DeviceStack {
     pub(super) fn read(source: &DiskSource) -> Result<Self> {
+        let root = Sysroot::new(&source.root);
         let mut stack = Self {
+            root_pool: zfs::root_dataset(&root)
+                .and_then(|dataset| zfs::pool_guid(&root, zfs::pool_of(&dataset))),
             devices: read_devices(source)?,
             usage_by_disk: BTreeMap::new(),
         };
@@ -100,15 +97,8 @@ impl DeviceStack {
             .filter_map(parse_mount)
         {
             let point = relative_to_root(&source.root, mount.point.clone());
-            let by_number = index
-                .by_number
-                .get(mount.number.as_str())
-                .map(|name| (*name).to_owned());
-            let Some(name) = by_number.or_else(|| index.find_by_path(&mount.device_path())) else {
-                continue;
-            };
-
-            for disk in self.disks_used_through(&name) {
+            let names = index.find_mounted(&mount);
+            for disk in names.iter().flat_map(|name| self.disks_used_through(name)) {
                 let usage = usage_by_disk.entry(disk.to_owned()).or_default();
                 let iso = mount.fs_type == "iso9660";
                 usage.iso |= iso;
@@ -142,6 +132,12 @@ impl DeviceStack {
             }
         }
         Ok(())
+    }
+
+    /// Whether `found` is a label of the pool that holds `/`. udev may not know of a disk that has
+    /// joined the pool since the boot, because ZFS keeps it open.
+    pub(super) fn is_label_of_system(&self, found: &Signature) -> bool {
+        found.kind == SignatureKind::Zfs && found.uuid.is_some() && found.uuid == self.root_pool
     }
 
     /// The kernel's name of the system volume, if that exists and is active.
@@ -257,6 +253,8 @@ struct DeviceIndex<'a> {
     source: &'a DiskSource<'a>,
     by_number: BTreeMap<&'a str, &'a str>,
     by_mapper_name: BTreeMap<&'a str, &'a str>,
+    /// The devices of each ZFS pool by its GUID. Only a mount of ZFS makes us read them.
+    by_pool: OnceCell<BTreeMap<String, Vec<String>>>,
 }
 
 impl<'a> DeviceIndex<'a> {
@@ -279,7 +277,41 @@ impl<'a> DeviceIndex<'a> {
             source,
             by_number,
             by_mapper_name,
+            by_pool: OnceCell::new(),
         }
+    }
+
+    /// The mounted device, or all devices of a mounted dataset's pool. The pool's name would not do:
+    /// a guest's disk or an old one may have an `rpool` too.
+    fn find_mounted(&self, mount: &MountEntry) -> Vec<String> {
+        if mount.fs_type == "zfs" {
+            let root = Sysroot::new(&self.source.root);
+            let by_pool = self.by_pool.get_or_init(|| self.read_pools(&root));
+            let guid = zfs::pool_guid(&root, zfs::pool_of(&mount.source));
+            return guid
+                .and_then(|guid| by_pool.get(&guid).cloned())
+                .unwrap_or_default();
+        }
+        match self.by_number.get(mount.number.as_str()) {
+            Some(name) => vec![(*name).to_owned()],
+            None => Vec::from_iter(self.find_by_path(&mount.source)),
+        }
+    }
+
+    /// sysfs does not link a pool to its devices, but udev's database has their labels.
+    fn read_pools(&self, root: &Sysroot) -> BTreeMap<String, Vec<String>> {
+        let mut pools: BTreeMap<String, Vec<String>> = BTreeMap::new();
+        for (name, device) in self.devices {
+            let record = root.read_trimmed(&format!("/run/udev/data/b{}", device.number));
+            let record = record.unwrap_or_default();
+            let value = |key: &str| record.lines().find_map(|line| line.strip_prefix(key));
+            if value("E:ID_FS_TYPE=") == Some("zfs_member")
+                && let Some(guid) = value("E:ID_FS_UUID=")
+            {
+                pools.entry(guid.to_owned()).or_default().push(name.clone());
+            }
+        }
+        pools
     }
 
     /// The device that a path such as `/dev/sda1`, `/dev/mapper/pve-root` or a link to one refers

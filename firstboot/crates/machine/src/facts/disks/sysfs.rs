@@ -137,11 +137,9 @@ pub(super) fn read_disk(source: &DiskSource, stack: &DeviceStack, name: &str) ->
     let on_partitions = partitions
         .iter()
         .flat_map(|part| part.contents.signatures());
-    let has_iso_image = contents
-        .signatures()
-        .iter()
-        .chain(on_partitions)
-        .any(|found| found.kind == SignatureKind::Iso9660);
+    let labels: Vec<_> = contents.signatures().iter().chain(on_partitions).collect();
+    let has_iso_image = labels.iter().any(|it| it.kind == SignatureKind::Iso9660);
+    let is_in_root_pool = labels.iter().any(|it| stack.is_label_of_system(it));
 
     let attachment = Attachment::of_device(&base);
     let is_read_only = |base: &Path| attribute(base, "ro").as_deref() == Some("1");
@@ -168,7 +166,7 @@ pub(super) fn read_disk(source: &DiskSource, stack: &DeviceStack, name: &str) ->
                 .partitions(name)
                 .iter()
                 .any(|part| is_read_only(&base.join(part))),
-        system: usage.system,
+        system: usage.system || is_in_root_pool,
         boot_medium: usage.iso || has_iso_image,
         mounts: usage.mounts,
         swap: usage.swap,

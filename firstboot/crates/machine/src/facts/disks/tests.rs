@@ -61,14 +61,28 @@ fn the_system_is_found_through_lvm_and_by_a_partition() {
 }
 
 #[test]
-fn a_system_on_zfs_is_found_by_the_name_of_its_pool() {
+fn a_system_on_zfs_is_on_each_disk_with_the_guid_of_its_pool() {
     let tree = Tree::from_fixture("node");
     let mount = "1 1 0:27 / / rw - zfs rpool/ROOT/pve-1 rw\n";
     fs::write(tree.path().join("proc/self/mountinfo"), mount).unwrap();
-    let links = tree.path().join("dev/disk/by-label");
-    fs::create_dir_all(&links).unwrap();
-    std::os::unix::fs::symlink("../../sdb", links.join("rpool")).unwrap();
-    assert_eq!(system_disk_size(&tree.root()).unwrap(), Some(4 << 30));
+    let put =
+        |path: &str, text: &str| cias_host::testing::cluster::put(&tree.path().join(path), text);
+    put("proc/spl/kstat/zfs/rpool/guid", "77\n");
+    for (device, guid) in [("sda/sda2", 77), ("sdb", 77), ("sdc", 78)] {
+        let number = tree
+            .root()
+            .read_trimmed(&format!("/sys/block/{device}/dev"))
+            .unwrap();
+        put(
+            &format!("run/udev/data/b{number}"),
+            &format!("E:ID_FS_LABEL=rpool\nE:ID_FS_UUID={guid}\nE:ID_FS_TYPE=zfs_member\n"),
+        );
+    }
+
+    let mut disks = read_disks(tree.path());
+    disks.retain(|_, disk| disk.system);
+    assert_eq!(disks.keys().collect::<Vec<_>>(), ["sda", "sdb"]);
+    assert_eq!(system_disk_size(&tree.root()).unwrap(), Some(8 << 30));
 }
 
 #[test]

@@ -91,6 +91,12 @@ impl<D: Read + Seek> FatReader<D> {
             .map(Some)
     }
 
+    /// The size of the file `path` in bytes, if there is one.
+    pub fn file_size(&mut self, path: &str) -> io::Result<Option<u64>> {
+        let file = self.lookup(path)?.filter(|entry| !entry.is_directory);
+        Ok(file.map(|file| file.size))
+    }
+
     fn lookup(&mut self, path: &str) -> io::Result<Option<Entry>> {
         let mut current = Entry {
             name: String::new(),

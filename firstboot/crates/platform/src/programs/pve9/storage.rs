@@ -126,4 +126,24 @@ pub(super) const ROWS: &[ProgramSpec] = &[
         values: &[],
         source: "run (facts-pve-9.md 6.4)",
     },
+    ProgramSpec {
+        program: "zfs",
+        package: "zfsutils-linux",
+        version: "2.3",
+        options: &[
+            "get", "list", "mount", "rename", "set", "-H", "-o", "-p", "-r", "-t",
+        ],
+        values: &[],
+        source: "run with Debian's 2.3.9",
+    },
+    ProgramSpec {
+        program: "zpool",
+        package: "zfsutils-linux",
+        version: "2.3",
+        options: &[
+            "export", "import", "list", "set", "status", "-H", "-L", "-N", "-R", "-o", "-p",
+        ],
+        values: &[],
+        source: "run with Debian's 2.3.9",
+    },
 ];
