@@ -4,6 +4,7 @@
 mod announcement;
 pub(crate) mod banner;
 pub(crate) mod collector;
+mod command_lines;
 mod guests;
 pub(crate) mod health;
 pub mod install_announcer;

@@ -5,12 +5,12 @@ use cias_host::text::{line, message};
 
 use super::summary::StatusSummary;
 use super::votes::ElectionStatus;
-use super::{NodeStatus, OverallState, VipStatus, guests, health};
+use super::{NodeStatus, OverallState, VipStatus, command_lines, guests, health};
 use crate::cluster::nodes;
 use crate::state::journal::StageRecord;
 
 impl NodeStatus {
-    /// `is_verbose` adds step counts, frame counters and machine ids.
+    /// `is_verbose` adds step counts, frame counters, machine ids and whole command lines.
     pub fn to_text(&self, is_verbose: bool) -> String {
         let table = match &self.nodes_error {
             Some(error) => vec![format!("nodes: {error}")],
@@ -28,7 +28,14 @@ impl NodeStatus {
             paragraph(&self.url_lines()),
         ];
         paragraphs.retain(|text| !text.is_empty());
-        paragraphs.join("\n")
+
+        let text = paragraphs.join("\n");
+        if is_verbose {
+            return text;
+        }
+        text.split_inclusive('\n')
+            .map(command_lines::shorten)
+            .collect()
     }
 
     fn setup_text(&self, is_verbose: bool) -> String {

@@ -106,6 +106,9 @@ fn a_refused_storage_blocks_nothing_and_is_tried_again() {
     node.assert_exit(0, &["run"]);
     let (status, _) = node.assert_exit(0, &["status"]);
     assert!(status.contains("the storage nas is not"), "{status}");
+    assert!(!status.contains("`pvesm "), "{status}");
+    let (verbose, _) = node.assert_exit(0, &["status", "--verbose"]);
+    assert!(verbose.contains("`pvesm "), "{verbose}");
     assert!(node.read("etc/pve/storage.cfg").contains("pbs: vault"));
     assert!(node.read("etc/pve/priv/token.cfg").contains(TOKEN));
 

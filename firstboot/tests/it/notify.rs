@@ -402,7 +402,9 @@ fn a_step_that_hangs_in_a_command_is_named_by_status_doctor_and_one_mail() {
     until("the slow step", || {
         node.read("run/cias/slow-step.json").contains(wanted)
     });
-    assert!(printed("status").contains(&format!("reason: {wanted}")));
+    assert!(printed("status").contains("reason: it is running hostname"));
+    let (verbose, _) = node.assert_exit(0, &["status", "--verbose"]);
+    assert!(verbose.contains(&format!("reason: {wanted}")), "{verbose}");
     until("the mail", || node.read("mails").contains(wanted));
     assert!(printed("status").contains("overdue: \"name the running system\" is not done after"));
 

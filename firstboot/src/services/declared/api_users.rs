@@ -225,7 +225,7 @@ mod tests {
             (
                 "VM.Audit",
                 "VM.Clone",
-                "run pveum role modify Tf --privs SDN.Use,VM.Clone; record",
+                "execute `pveum role modify Tf --privs SDN.Use,VM.Clone`; record",
             ),
             (
                 "1111",
@@ -235,10 +235,14 @@ mod tests {
             (
                 "'Tf'\n",
                 "'PVEAdmin'\n#",
-                "run pveum acl modify / --users tf@pve --roles PVEAdmin; \
-                 run pveum acl delete / --users tf@pve --roles Tf; record",
+                "execute `pveum acl modify / --users tf@pve --roles PVEAdmin`; \
+                 execute `pveum acl delete / --users tf@pve --roles Tf`; record",
             ),
-            (ENTRY, "", "run pveum user token remove tf@pve ci; record"),
+            (
+                ENTRY,
+                "",
+                "execute `pveum user token remove tf@pve ci`; record",
+            ),
         ] {
             assert_eq!(
                 plan_change(EDITED, SECRETS, &ENTRY.replace(from, to)),

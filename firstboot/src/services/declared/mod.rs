@@ -69,7 +69,7 @@ impl<T: AppliedEntry> EntryAction<T> {
     /// `None` for mere bookkeeping.
     fn describe(&self) -> Option<String> {
         match self {
-            Self::Run(command) => Some(format!("run {}", command.line())),
+            Self::Run(command) => Some(format!("execute `{}`", command.line())),
             Self::SetTokenSecret { id, .. } => Some(format!("set the secret of the token {id}")),
             Self::Record(_) => None,
         }

@@ -225,8 +225,8 @@ mod tests {
     fn a_new_storage_is_added_without_being_contacted() {
         assert_eq!(
             plan(&Pve3Storages, "", None, ENTRY),
-            "record; run pvesm add nas -type nfs -content iso -export /e -options vers=3 \
-             -server 192.0.2.5 -disable 1; run pvesm set nas -disable 0; record"
+            "record; execute `pvesm add nas -type nfs -content iso -export /e -options vers=3 \
+             -server 192.0.2.5 -disable 1`; execute `pvesm set nas -disable 0`; record"
         );
     }
 
@@ -238,12 +238,12 @@ mod tests {
             (
                 EDITED,
                 ENTRY.replace("iso", "backup"),
-                "run pvesm set nas -content backup,images; record",
+                "execute `pvesm set nas -content backup,images`; record",
             ),
             (
                 EDITED,
                 ENTRY.replace("options", "#"),
-                "run pvesm set nas -delete options; record",
+                "execute `pvesm set nas -delete options`; record",
             ),
         ] {
             assert_eq!(plan(&Pve9Storages, found, Some(ENTRY), &new), wanted);
