@@ -5,8 +5,9 @@ use clap::Subcommand;
 
 const WIDTH: usize = 80;
 
-/// Each heading with its commands, the everyday ones first.
-const GROUPS: [(&str, &[&str]); 6] = [
+/// Each heading with its commands, the everyday ones first. Commands that only init, cron,
+/// keepalived or a developer runs are left out, but keep their own help and their man pages.
+const GROUPS: [(&str, &[&str]); 4] = [
     (
         "Everyday commands",
         &[
@@ -52,19 +53,6 @@ const GROUPS: [(&str, &[&str]); 6] = [
         "Setting a server up",
         &["facts", "setup", "plan", "run", "notify", "witness"],
     ),
-    (
-        "Run by init, cron and keepalived",
-        &[
-            "agent",
-            "guard",
-            "status-page",
-            "watch",
-            "demote",
-            "backup-gateway",
-            "export-vms",
-        ],
-    ),
-    ("For developers", &["simulate"]),
 ];
 
 /// clap's default template, with the groups in place of its list of commands.
@@ -85,6 +73,7 @@ pub(super) fn template() -> String {
         }
     }
     lines.push("\n`cias help` with the name of a command explains that command.".to_owned());
+    lines.push("The command reference in the manual also covers the internal commands.".to_owned());
     lines.push("\nOptions:\n{options}{after-help}".to_owned());
     lines.join("\n")
 }
@@ -112,8 +101,40 @@ mod tests {
     use super::*;
     use crate::cli::Cli;
 
+    const INTERNAL_COMMANDS: [&str; 8] = [
+        "agent",
+        "guard",
+        "status-page",
+        "watch",
+        "demote",
+        "backup-gateway",
+        "export-vms",
+        "simulate",
+    ];
+
     #[test]
-    fn every_visible_command_is_in_exactly_one_group() {
+    fn commands_with_similar_names_point_to_each_other() {
+        let families: [&[&str]; 4] = [
+            &["update", "upgrade"],
+            &["switch", "promote"],
+            &["leave", "remove", "dead"],
+            &["repair", "revert", "rebuild", "recover"],
+        ];
+        let program = Cli::command();
+
+        for family in families {
+            for name in family {
+                let command = program.find_subcommand(name).unwrap();
+                let help = command.get_long_about().unwrap().to_string();
+                for other in family.iter().filter(|other| *other != name) {
+                    assert!(help.contains(&format!("`cias {other}")), "{name}: {other}");
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn every_documented_command_is_internal_or_in_exactly_one_group() {
         let program = Cli::command();
         let visible = program
             .get_subcommands()
@@ -122,6 +143,7 @@ mod tests {
         let mut grouped: Vec<&str> = GROUPS
             .iter()
             .flat_map(|(_, names)| names.iter().copied())
+            .chain(INTERNAL_COMMANDS)
             .collect();
 
         visible.sort_unstable();

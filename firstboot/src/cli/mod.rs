@@ -56,7 +56,7 @@ pub struct Cli {
     pub command: Command,
 }
 
-// A new command also needs a place in `help::GROUPS`.
+// A new command that people type also needs a place in `help::GROUPS`.
 #[derive(Debug, Subcommand)]
 pub enum Command {
     /// Set up this node's identity and services; runs at every boot
@@ -86,8 +86,9 @@ Examples:
     ///
     /// Begins with a verdict (OK, BUSY, WARNING, ERROR or UNKNOWN) and a table of the nodes. Then
     /// come this node's state, its problems, and the addresses of the web interfaces. `--verbose`
-    /// adds step counts, frame counters and machine ids. `--watch` shows the whole cluster as the
-    /// status page does, until Ctrl-C. Any user may run it, but only root sees the table.
+    /// adds step counts, frame counters, machine ids, and the arguments of a command that is slow
+    /// or has failed. `--watch` shows the whole cluster as the status page does, until Ctrl-C. Any
+    /// user may run it, but only root sees the table.
     #[command(after_long_help = "\
 Exit codes: 0 shown, whatever the state is; 1 the journal is not readable;
 3 another version wrote it; 6 with --watch, the status page does not answer.
@@ -182,11 +183,14 @@ Examples:
   cias witness --print-key
   cias witness --key witness.key")]
     Witness(WitnessArgs),
-    /// Take the Master's routes, or become the Master alone
+    /// Become the Master without a majority, with --alone
     ///
-    /// keepalived runs this when the VIP arrives. If the VIP is still here after half a second,
+    /// keepalived runs this without --alone when the VIP arrives, to take the Master's routes.
+    /// If the VIP is still here after half a second,
     /// traffic from the site's WAN address leaves by the upstream router from then on. The metadata
     /// server follows once this node has the votes. Needs root.
+    ///
+    /// To move the role in a working cluster, use `cias switch`.
     #[command(after_long_help = "\
 Exit codes: 0 done, or the address is not here; 1 a command failed;
 3 /etc/cias/site.toml is missing or wrong; 4 a program is missing; with --alone:
@@ -243,6 +247,9 @@ Examples:
     /// continues without losing a change. Writers wait for some seconds. The new Master has
     /// priority 254 until `cias release`. The gateway VM is the only guest that moves. Works on any
     /// node; `dlll_cias-switch_to_master.sh` is the same. Needs root.
+    ///
+    /// If most nodes are lost for good, so that no Master can be elected, see `cias promote
+    /// --alone`.
     #[command(after_long_help = "\
 Exit codes: 0 the node is the Master; 1 it did not take over; 3 no such node, or
 /etc/cias/site.toml is missing or wrong; 5 refused, and nothing was changed;
@@ -269,6 +276,9 @@ Examples:
     /// are restored from a backup), containers, those on iSCSI, those of a node without an armed
     /// watchdog, and all guests in a site with `guests.takeover = "leave"`. Says what will happen,
     /// and asks you to type the node's name. Needs root.
+    ///
+    /// To take a node out of the cluster for good, use `cias remove`, or `cias leave` on the node
+    /// itself.
     #[command(after_long_help = "\
 Exit codes: 0 the Master has taken it; 3 no such node; 5 the node is heard,
 or another name was typed; 6 there is no Master.

@@ -77,6 +77,9 @@ Examples:
     ///
     /// Moves the node's guests and the Master's role, waits until its chunks are on other nodes,
     /// leaves, sends a mail and powers off. Needs root.
+    ///
+    /// To take out another node, use `cias remove`. To restart the guests of a failed node that
+    /// will return, use `cias dead`.
     #[command(after_long_help = after_help(&["cias leave --dry-run", "cias leave --mail night-shift@example.com"]))]
     Leave {
         /// Also mail this address at the end
@@ -92,6 +95,9 @@ Examples:
     ///
     /// A node that answers is asked to leave. If the node is off, its guests are first moved or
     /// restored; if it boots later, it joins again. Works on any node. Needs root.
+    ///
+    /// On the node itself, use `cias leave`. To restart the guests of a failed node that will
+    /// return, use `cias dead`.
     #[command(after_long_help = after_help(&["cias remove pve-rack-a-1-2"]))]
     Remove {
         /// The node's name or address
@@ -104,6 +110,9 @@ Examples:
     /// A node that returns after its guest was restored elsewhere keeps the old disks under new
     /// names. This shuts the guest down, keeps its present disks in the same way, and starts it on
     /// the old ones. Deletes nothing. Works on any node. Needs root.
+    ///
+    /// See also `cias repair` for damaged files on the shared storage, `cias rebuild` for a broken
+    /// Proxmox cluster, and `cias recover` after the loss of all system disks.
     #[command(after_long_help = after_help(&["cias revert", "cias revert 112-20260310T020001Z-pve-rack-a-1-2"]))]
     Revert {
         /// The copy, as the mail names it; without it, all copies are listed
@@ -116,6 +125,9 @@ Examples:
     /// Puts each chunk that has no valid copy together from the good blocks of its damaged copies,
     /// and keeps the originals. Names the byte ranges that are in doubt, and leaves their chunks
     /// alone unless you accept that. Guests may run. Not for Ceph. Works on any node. Needs root.
+    ///
+    /// See also `cias revert` to undo a guest's restore, `cias rebuild` for a broken Proxmox
+    /// cluster, and `cias recover` after the loss of all system disks.
     #[command(after_long_help = "\
 Exit codes: 0 done or shown; 1 failed, or damage or a difference is left;
 3 a name or a path is wrong; 5 refused; 6 a node, a disk or the mount is missing.
@@ -130,6 +142,9 @@ Examples:
     /// Saves each node's database, creates the cluster on this node from the freshest files, and
     /// joins the others. Running guests keep running; those whose disks are gone are restored from
     /// their newest archive. Deletes nothing. Needs root.
+    ///
+    /// See also `cias repair` for damaged files on the shared storage, `cias revert` to undo a
+    /// guest's restore, and `cias recover` after the loss of all system disks.
     #[command(after_long_help = after_help(&["cias rebuild --dry-run", "cias rebuild --without pve-rack-a-1-2"]))]
     Rebuild {
         /// A node that is off for good, and is removed; may be repeated
@@ -150,11 +165,16 @@ Examples:
     /// Install all servers from the site's media, then run this on the founder. It brings back the
     /// shared storage, the guests and the gateway from the newest recovery bundles, and reports
     /// their age. No old chunk is deleted before --accept. Not for Ceph. Needs root.
+    ///
+    /// See also `cias repair` for damaged files on the shared storage, `cias revert` to undo a
+    /// guest's restore, and `cias rebuild` for a broken Proxmox cluster.
     #[command(after_long_help = after_help(&["cias recover --dry-run", "cias recover --from /root/site.bundle", "cias recover --accept"]))]
     Recover(RecoverArgs),
     /// Run a watcher once; the agent does so every few minutes
     ///
     /// Needs root.
+    ///
+    /// To watch the cluster, use `cias status --watch`.
     #[command(after_long_help = after_help(&["cias watch power --dry-run", "cias watch nodes --dry-run --later 30"]))]
     Watch {
         /// The watcher to run
@@ -204,14 +224,18 @@ Examples:
     /// gets its guests back. The next follows once the cluster is healthy. The first failure stops
     /// the update. The most outdated node goes first. This node's reboot ends the command, and the
     /// update then goes on by itself. Even a dry run fetches the package lists. Needs root.
+    ///
+    /// To install a new version of CIAS itself, use `cias upgrade`.
     #[command(after_long_help = after_help(&["cias update --dry-run", "cias update"]))]
     Update(UpdateArgs),
-    /// Install another version of this program or of the storage on all nodes
+    /// Install another version of CIAS or of its storage package
     ///
     /// Goes node by node, the Master last, while guests run. A node that does not work with it gets
     /// its old version back, and the rest are left alone. With the package cias-moosefs, it restarts
     /// one storage daemon after another, and continues where an earlier run has stopped. Needs
     /// root.
+    ///
+    /// For Proxmox's and Debian's packages, use `cias update`.
     #[command(after_long_help = after_help(&["cias upgrade cias-firstboot_0.4.0_amd64.deb", "cias upgrade cias-moosefs_4.57.5-1+cias3_amd64.deb", "cias upgrade --back"]))]
     Upgrade {
         /// The package
