@@ -48,8 +48,8 @@ for plain ones, such as curly quotes and no-break spaces, and says what to type 
 **Changes.** The last column says what [`cias site apply`](../how-to/change-settings.md) does with a changed key on a running cluster.
 Once the gateway appliance is set up, change its addresses in [`router.toml`](gateway.md).
 
-**Releases.** A node with version 0.1.0 refuses the keys marked \"since 0.2.0\". Set them only after every node is upgraded; until then `cias site apply` stops
-before it changes anything.
+**Releases.** A node refuses keys that are newer than its version of CIAS, so set them only after every node is upgraded. Until then, `cias site apply` stops
+before it changes anything. `cias upgrade --back` names the keys that the earlier version cannot read.
 
 **Warnings.** `check` warns of settings that are allowed but probably unintended: a bond mode other than active-backup,
 `enrol.mode = \"list\"` without a server that could join, an `install.disk` that cannot choose between two disks, more than 128 entries in `nodes.machine`,
@@ -153,15 +153,12 @@ fn collect_sections(headers: &str, path: &str, sections: &mut Vec<Section>) {
 }
 
 fn table_row(key: &SiteKey, values: &str) -> String {
-    let since = key
-        .first_release
-        .map(|release| format!(" (since {release})"));
     let secrecy = if key.is_secret { " (secret)" } else { "" };
     let default = key.default.map(|value| format!("`{value}`"));
     let caveat = key.caveat.map(|caveat| format!("; {caveat}"));
     let cells = [
         format!("`{}`{secrecy}", key.name()),
-        key.meaning.to_owned() + &since.unwrap_or_default(),
+        key.meaning.to_owned(),
         values.replace('*', "\\*"),
         default.unwrap_or_default(),
         key.effect.describe().to_owned() + &caveat.unwrap_or_default(),
