@@ -115,7 +115,9 @@ fn describe_use(
     osds: &[Osd],
 ) -> Option<(&'static str, Option<String>)> {
     let path = planned.disk.path.display();
-    let (state, reason) = if osds.iter().any(|osd| !osd.is_up()) {
+    let (state, reason) = if osds.iter().any(Osd::has_never_run) {
+        ("pending", "it has not started yet".to_owned())
+    } else if osds.iter().any(|osd| !osd.is_up()) {
         (
             "down",
             format!("if the disk is dead, run `cias disk remove {path}`"),

@@ -8,6 +8,12 @@ use cias_status_page::promises::PromiseState::{Failed, Pending, Unknown, Warning
 use cias_status_page::promises::{Problem, PromiseState};
 use cias_status_page::snapshot::{CephPool, CephStorage};
 
+/// Writes are blocked, or may be.
+pub(crate) const WRITES_PROBLEM: &str = "ceph-writes";
+
+/// The probe with which the nodes other than the Master ask about writes.
+pub(crate) const ACCESS_PROBE: &str = "ceph-access";
+
 const FULL_CHECKS: &[&str] = &["OSD_FULL", "POOL_FULL"];
 const NEARLY_FULL_CHECKS: &[&str] = &[
     "OSD_NEARFULL",
@@ -74,17 +80,43 @@ fn problem(state: PromiseState, id: impl Into<String>, message: impl Into<String
     Problem::new(state, id, message).with_command("ceph health detail")
 }
 
+fn unknown_without_manager(subject: &str) -> Problem {
+    let message = format!("the state of Ceph's {subject} is unknown: no manager is active");
+    problem(Unknown, format!("ceph-{subject}"), message).with_cause("ceph-manager")
+}
+
+pub(crate) fn write_problem(status: &CephStatus) -> Option<Problem> {
+    if !status.mgrmap.available {
+        return Some(unknown_without_manager("writes"));
+    }
+    let blocked = |why: &str| problem(Failed, WRITES_PROBLEM, format!("Ceph blocks writes: {why}"));
+    if status.is_paused() {
+        return Some(blocked("it is paused").with_command("ceph osd unpause"));
+    }
+    if let Some(why) = status.complaints(FULL_CHECKS) {
+        return Some(blocked(&why).with_cause("ceph-space"));
+    }
+    if let Some(why) = status.complaints(BLOCKING_CHECKS) {
+        return Some(blocked(&why));
+    }
+    if let Some(why) = status.write_obstacle() {
+        // Placement groups peer for a moment after each change. If that lasts, a check fails.
+        let is_brief = status.groups_in(BLOCKED_STATES) == 0 && status.unclean_groups() > 0;
+        return Some(blocked(&why).with_state(if is_brief { Pending } else { Failed }));
+    }
+    let why = status.complaints(SLOW_CHECKS)?;
+    Some(problem(
+        Warning,
+        "ceph-slow",
+        format!("Ceph is slow: {why}; check its disks and its network"),
+    ))
+}
+
 impl CephView<'_> {
     pub(crate) fn problems(&self, promise: Promise) -> Vec<Problem> {
-        let has_manager = self.status.mgrmap.available;
-        let unknown = |id, subject| {
-            let message = format!("the state of Ceph's {subject} is unknown: no manager is active");
-            vec![problem(Unknown, id, message).with_cause("ceph-manager")]
-        };
         match promise {
-            Writes if !has_manager => unknown("ceph-writes", "writes"),
-            Space if !has_manager => unknown("ceph-space", "space"),
-            Writes => Vec::from_iter(self.writes()),
+            Writes => Vec::from_iter(write_problem(self.status)),
+            Space if !self.status.mgrmap.available => vec![unknown_without_manager("space")],
             Space => Vec::from_iter(self.space()),
             Disks => [self.osds(), self.new_osds()].concat(),
             Redundancy => [self.copies(), self.monitors().or_else(|| self.reserve())]
@@ -96,48 +128,14 @@ impl CephView<'_> {
         }
     }
 
-    /// What those of the checks with these `codes` say that fail, and are not muted.
-    fn complaints(&self, codes: &[&str]) -> Option<String> {
-        let failing = codes
-            .iter()
-            .filter_map(|code| self.status.health.checks.get(*code));
-        let messages: Vec<&str> = failing
-            .filter(|it| !it.muted)
-            .map(|it| it.summary.message.as_str())
-            .collect();
-        (!messages.is_empty()).then(|| messages.join("; "))
-    }
-
-    fn writes(&self) -> Option<Problem> {
-        let blocked =
-            |why: &str| problem(Failed, "ceph-writes", format!("Ceph blocks writes: {why}"));
-        if self.map.is_paused() {
-            return Some(blocked("it is paused").with_command("ceph osd unpause"));
-        }
-        if let Some(why) = self.complaints(FULL_CHECKS) {
-            return Some(blocked(&why).with_cause("ceph-space"));
-        }
-        if let Some(why) = self.complaints(BLOCKING_CHECKS) {
-            return Some(blocked(&why));
-        }
-        if let Some(why) = self.status.write_obstacle() {
-            // Placement groups peer for a moment after each change. If that lasts, a check fails.
-            let is_brief =
-                self.status.groups_in(BLOCKED_STATES) == 0 && self.status.unclean_groups() > 0;
-            return Some(blocked(&why).with_state(if is_brief { Pending } else { Failed }));
-        }
-        let why = self.complaints(SLOW_CHECKS)?;
-        Some(problem(
-            Warning,
-            "ceph-slow",
-            format!("Ceph is slow: {why}; check its disks and its network"),
-        ))
-    }
-
     fn space(&self) -> Option<Problem> {
-        let (state, extent, why) = match self.complaints(FULL_CHECKS) {
+        let (state, extent, why) = match self.status.complaints(FULL_CHECKS) {
             Some(why) => (Failed, "full", why),
-            None => (Warning, "nearly full", self.complaints(NEARLY_FULL_CHECKS)?),
+            None => (
+                Warning,
+                "nearly full",
+                self.status.complaints(NEARLY_FULL_CHECKS)?,
+            ),
         };
         let message = format!("Ceph is {extent}: {why}; add disks, or delete data");
         Some(problem(state, "ceph-space", message).with_command("ceph osd df"))
@@ -256,7 +254,7 @@ impl CephView<'_> {
     /// The clocks, and each check that belongs to no other promise, such as those of later releases.
     fn other_checks(&self) -> Vec<Problem> {
         let mut problems = Vec::new();
-        if let Some(why) = self.complaints(CLOCK_CHECKS) {
+        if let Some(why) = self.status.complaints(CLOCK_CHECKS) {
             let message = format!(
                 "the clocks differ too much for Ceph: {why}; give all nodes a time server that they reach"
             );

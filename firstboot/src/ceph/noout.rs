@@ -197,7 +197,7 @@ mod tests {
         let mut last_call_at = |minutes, flag: &str| {
             let osd =
                 format!(r#"{{"osd":1,"uuid":"u","up":1,"in":1,"up_from":1,"state":["{flag}"]}}"#);
-            let map = format!(r#"{{"epoch":1,"flags":"","pools":[],"osds":[{osd}]}}"#);
+            let map = format!(r#"{{"epoch":1,"pools":[],"osds":[{osd}]}}"#);
             let fake = Pve9Fake::default()
                 .prints(
                     "ceph --conf /etc/pve/ceph.conf node",

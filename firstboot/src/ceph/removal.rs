@@ -8,12 +8,14 @@ use anyhow::Result;
 use cias_host::files;
 use cias_host::outcome::ErrorClass;
 use cias_host::system::System;
+use cias_host::wait::Wait;
 use cias_platform::ceph::{self, CephDaemons, CephStatus, Osd, OsdChange, OsdId, OsdMap};
 
 /// The UUIDs of this node's OSDs that an unfinished `cias leave` has marked out.
 const DRAIN_RECORD: &str = "/var/lib/cias/ceph-draining.json";
 
-const DRAIN_POLL_INTERVAL: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
+const PEERING_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// A drain that shows no progress for this long gets a warning.
 const DRAIN_STALL_TIME: Duration = Duration::from_mins(15);
@@ -148,15 +150,14 @@ fn fits(used_bytes: u64, copies: u64, host_sizes: &BTreeMap<&str, u64>) -> bool 
 }
 
 fn require_all_data_available(system: &System) -> Result<CephStatus> {
-    let mut status = CephStatus::read(system)?;
     // After any change of the OSDs, placement groups are inactive for a moment.
-    for _ in 0..6 {
-        if status.groups_in(&["peering", "activating"]) == 0 {
-            break;
-        }
-        system.runner.sleep(DRAIN_POLL_INTERVAL)?;
-        status = CephStatus::read(system)?;
-    }
+    let settled = Wait::new(system.runner, PEERING_TIMEOUT)
+        .every(POLL_INTERVAL)
+        .until_some(|| {
+            let status = CephStatus::read(system)?;
+            Ok((status.groups_in(&["peering", "activating"]) == 0).then_some(status))
+        })?;
+    let status = settled.map_or_else(|| CephStatus::read(system), Ok)?;
 
     match status.why_not_available() {
         None => Ok(status),
@@ -211,7 +212,7 @@ fn wait_until_empty(system: &System, id: OsdId) -> Result<()> {
             );
             logged_at = now;
         }
-        system.runner.sleep(DRAIN_POLL_INTERVAL)?;
+        system.runner.sleep(POLL_INTERVAL)?;
     }
 }
 

@@ -8,17 +8,22 @@ use cias_host::outcome::ErrorClass;
 use cias_host::system::System;
 use cias_host::wait::Wait;
 use cias_platform::ceph::{self, CephConf, CephDaemons, CephStatus, OsdMap, forming};
+use cias_platform::cluster::members::Members;
 use cias_platform::{init, pmxcfs, storage};
 use cias_site::Site;
 use cias_site::ceph::{MIN_NODES, POOL};
 
 use super::osds;
-use super::plan::{Node, SetupView, Task};
+use super::plan::{Node, SetupView, Task, monitor_wait};
 use super::record::{self, ClusterStage, NodeReport, Seat};
 use crate::cluster::nodes;
 use crate::state::journal;
 
 const QUORUM_TIMEOUT: Duration = Duration::from_mins(1);
+
+/// By then, `pveceph` has failed on a node without quorum. It starts no monitor before it has written
+/// `ceph.conf`.
+const ABSENCE_TIMEOUT: Duration = Duration::from_mins(2);
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum PassResult {
@@ -146,6 +151,7 @@ impl<'a> Pass<'a> {
                 );
             }
             Some(Task::SetSeat(seat)) => return self.change_seat(view, seat),
+            Some(Task::RevokeSeat(node)) => return self.revoke_seat(&node),
             Some(Task::CreateMonitor) => {
                 self.create_monitor(view).context("making Ceph's monitor")?;
             }
@@ -160,16 +166,37 @@ impl<'a> Pass<'a> {
 
     fn change_seat(&self, view: &SetupView, seat: Seat) -> Result<PassResult> {
         // A node that cannot reach Ceph must not keep the seat from one that can.
-        if seat == Seat::Begun && view.has_monitors {
-            ceph::monitors(self.system).context(
+        if seat == Seat::Begun
+            && view.has_monitors
+            && let Err(error) = ceph::monitors(self.system)
+        {
+            if let Some(node) = view.unfinished_monitor() {
+                return Ok(PassResult::Waiting(monitor_wait(&node.name)));
+            }
+            return Err(error.context(
                 "this node's monitor waits for a quorum of the others; if most are lost, do not \
                  reinstall the last one, because Ceph can be recovered from it",
-            )?;
+            ));
         }
+        self.set_seat_if_due(&Task::SetSeat(seat), &self.name, seat)
+    }
+
+    fn revoke_seat(&self, node: &str) -> Result<PassResult> {
+        (self.announce)(&monitor_wait(node));
+        let root = &self.system.root;
+        let is_back = Wait::new(self.system.runner, ABSENCE_TIMEOUT)
+            .until(|| Ok(Members::read(root)?.is_some_and(|it| it.is_online(node))))?;
+        if is_back {
+            return Ok(PassResult::Waiting(monitor_wait(node)));
+        }
+        self.set_seat_if_due(&Task::RevokeSeat(node.to_owned()), node, Seat::None)
+    }
+
+    fn set_seat_if_due(&self, task: &Task, node: &str, seat: Seat) -> Result<PassResult> {
         let changed = record::with_lock(&self.system.root, || {
             // Another node may have been quicker.
-            if self.read_view()?.monitor_task() == Some(Task::SetSeat(seat)) {
-                self.set_seat(seat)?;
+            if self.read_view()?.monitor_task().as_ref() == Some(task) {
+                self.set_seat(node, seat)?;
             }
             Ok(())
         });
@@ -183,8 +210,8 @@ impl<'a> Pass<'a> {
         }
     }
 
-    fn set_seat(&self, seat: Seat) -> Result<()> {
-        NodeReport::update(&self.system.root, &self.name, |report| report.seat = seat)
+    fn set_seat(&self, node: &str, seat: Seat) -> Result<()> {
+        NodeReport::update(&self.system.root, node, |report| report.seat = seat)
     }
 
     fn is_in_quorum(&self) -> Result<bool> {
@@ -228,7 +255,7 @@ impl<'a> Pass<'a> {
         }
         forming::ensure_manager(system, name)?;
         forming::sync_system_disk(system)?;
-        self.set_seat(Seat::Done)
+        self.set_seat(name, Seat::Done)
     }
 
     fn create_pool(&self) -> Result<PassResult> {

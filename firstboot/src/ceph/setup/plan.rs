@@ -33,6 +33,8 @@ pub(super) struct SetupView {
 pub(super) enum Task {
     Install(CephRelease),
     SetSeat(Seat),
+    /// Free the seat of this node, which went away before it had made the first monitor.
+    RevokeSeat(String),
     CreateMonitor,
     /// Bring the monitor into the quorum, and add the manager.
     FinishMonitor,
@@ -41,6 +43,10 @@ pub(super) enum Task {
     Wait(String),
     /// The administrator must act.
     Refuse(String),
+}
+
+pub(super) fn monitor_wait(node: &str) -> String {
+    format!("Ceph waits for the monitor on {node}")
 }
 
 impl SetupView {
@@ -123,21 +129,24 @@ impl SetupView {
         names.len()
     }
 
-    fn unfinished_monitor(&self) -> Option<&str> {
-        Some(&self.nodes().find(|it| it.report.seat == Seat::Begun)?.name)
+    /// A node that has begun its monitor; if possible, one that is still at work.
+    pub(super) fn unfinished_monitor(&self) -> Option<&Node> {
+        let begun = self.nodes().filter(|it| it.report.seat == Seat::Begun);
+        begun.max_by_key(|it| it.is_available)
     }
 
     fn take_free_seat(&self) -> Option<Task> {
         if self.taken_seats() >= MONITOR_COUNT {
             return None;
         }
-        if let Some(node) = self.unfinished_monitor() {
-            return Some(Task::Wait(format!("Ceph waits for the monitor on {node}")));
-        }
-        Some(
-            self.obstacle_to_first_monitor()
-                .unwrap_or(Task::SetSeat(Seat::Begun)),
-        )
+        let task = match self.unfinished_monitor() {
+            Some(node) if node.is_available => return Some(Task::Wait(monitor_wait(&node.name))),
+            // Two first monitors would be two clusters.
+            Some(node) if !self.has_monitors => Task::RevokeSeat(node.name.clone()),
+            // If that node returns, the lock of `pveceph` keeps further monitors apart.
+            _ => Task::SetSeat(Seat::Begun),
+        };
+        Some(self.obstacle_to_first_monitor().unwrap_or(task))
     }
 
     fn obstacle_to_first_monitor(&self) -> Option<Task> {
@@ -173,10 +182,11 @@ impl SetupView {
     }
 
     /// Each new monitor causes an election, in which `pveceph` may time out. So the first OSDs wait
-    /// for all monitors.
+    /// for all monitors whose nodes are there.
     pub(super) fn accepts_osds(&self) -> bool {
         self.stage >= ClusterStage::PoolBegun
-            || (self.taken_seats() >= MONITOR_COUNT && self.unfinished_monitor().is_none())
+            || (self.taken_seats() >= MONITOR_COUNT
+                && self.unfinished_monitor().is_none_or(|it| !it.is_available))
     }
 
     pub(super) fn pool_task(&self) -> Option<Task> {

@@ -34,7 +34,7 @@ pub(super) enum Seat {
     Done,
 }
 
-/// Only the node itself writes its report.
+/// Only the node itself writes its report, except for the seat of a node that is gone.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct NodeReport {

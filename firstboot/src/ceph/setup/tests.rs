@@ -6,17 +6,18 @@ use std::fs;
 use std::net::Ipv4Addr;
 use std::os::unix::fs::symlink;
 use std::sync::{Mutex, MutexGuard};
+use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use cias_host::runner::{Command, Output, Runner, table};
 use cias_host::system::{Sysroot, System};
 use cias_host::testing::Tree;
-use cias_host::testing::cluster::put;
+use cias_host::testing::cluster::{join, put};
 use cias_machine::data_disks::{DiskVerdict, PlannedDisk};
 use cias_machine::facts::disks::testing::{disk, member, signature};
 use cias_machine::facts::disks::{Disk, DiskSignatures};
 use cias_machine::facts::signatures::SignatureKind;
-use cias_platform::ceph::{self, CEPH_CONF, CephConf, Osd};
+use cias_platform::ceph::{self, CEPH_CONF, CephConf, Osd, forming};
 use cias_platform::pmxcfs::{self, STORAGE_CFG};
 use cias_platform::programs::PVE9_PROGRAMS;
 use cias_site::{DataFilesystem, Site};
@@ -24,10 +25,12 @@ use serde_json::json;
 
 use super::osds::{DiskTask, decide};
 use super::pass::{Pass, PassResult};
-use super::record::NodeReport;
+use super::record::{NodeReport, Seat};
 use crate::services::disks::osd_disks::{OsdDisk, OsdDiskState};
 
 const MONITOR_KEYRING: &str = "/etc/pve/priv/ceph.mon.keyring";
+const BOOTSTRAP_KEYRING: &str = "/var/lib/ceph/bootstrap-osd/ceph.keyring";
+const KEY: &str = "key = secret";
 
 #[derive(Default)]
 struct World {
@@ -40,6 +43,7 @@ struct World {
     is_repository_down: bool,
     /// The power of the node that is at work fails after so many steps.
     steps_left: usize,
+    clock: Duration,
 }
 
 impl World {
@@ -85,6 +89,8 @@ struct Cluster {
     tree: Tree,
     site: Site,
     members: Vec<u8>,
+    /// A further member, which is off.
+    dead: Option<u8>,
     world: Mutex<World>,
 }
 
@@ -103,6 +109,7 @@ impl Cluster {
                 "[moosefs]\nenable = false\n[ceph]\nenable = true\n",
             ),
             members: Vec::new(),
+            dead: None,
             world: Mutex::default(),
         };
         symlink("nodes", cluster.tree.path().join("pve/local")).unwrap();
@@ -246,12 +253,16 @@ impl Server<'_> {
     fn pass(&self, steps: usize) -> Result<PassResult> {
         self.cluster.world().steps_left = steps;
         let others = self.cluster.members.iter().filter(|it| **it != self.number);
+        let dead = self.cluster.dead.map(|it| (format!("pve{it}"), false));
         let pass = Pass {
             system: &System::new(self.root.clone(), self),
             site: &self.cluster.site,
             name: self.name.clone(),
             lan_address: Ipv4Addr::new(10, 254, 1, self.number),
-            others: others.map(|it| (format!("pve{it}"), true)).collect(),
+            others: others
+                .map(|it| (format!("pve{it}"), true))
+                .chain(dead)
+                .collect(),
             announce: &|_| {},
         };
         pass.run()
@@ -317,6 +328,10 @@ impl Server<'_> {
     fn create_manager(&self, world: &mut World) -> Result<()> {
         world.require_quorum()?;
         self.make_dir(world, "mgr")?;
+        self.write(
+            &format!("/var/lib/ceph/mgr/ceph-{}/keyring", self.name),
+            KEY,
+        );
         world.systemctl("enable", &format!("ceph-mgr@{}", self.name))?;
         world.systemctl("start", &format!("ceph-mgr@{}", self.name))
     }
@@ -324,10 +339,10 @@ impl Server<'_> {
     fn ceph(&self, world: &mut World, words: &[&str]) -> serde_json::Value {
         match words {
             ["status", ..] => json!({
-                "fsid": "f", "health": {"checks": {}}, "quorum_names": world.running("ceph-mon@"),
+                "health": {"checks": {}}, "quorum_names": world.running("ceph-mon@"),
                 "monmap": {"epoch": 1, "num_mons": world.monitor_map.len()},
                 "mgrmap": {"available": true, "num_standbys": 0},
-                "osdmap": {"epoch": 1, "num_osds": 0, "num_up_osds": 0},
+                "osdmap": {"epoch": 1, "num_up_osds": 0},
                 "pgmap": {"pgs_by_state": [], "num_pgs": 0, "bytes_used": 0, "bytes_avail": 0, "bytes_total": 0},
             }),
             ["mon", "dump", ..] => {
@@ -336,7 +351,7 @@ impl Server<'_> {
             }
             ["osd", "dump", ..] => {
                 let row = |name| json!({"pool_name": name, "size": 3, "min_size": 2});
-                json!({"epoch": 1, "flags": "", "osds": [], "pools": world.pools.iter().map(row).collect::<Vec<_>>()})
+                json!({"epoch": 1, "osds": [], "pools": world.pools.iter().map(row).collect::<Vec<_>>()})
             }
             ["node", "ls", ..] => {
                 let hosts = self
@@ -357,6 +372,15 @@ impl Server<'_> {
 }
 
 impl Runner for Server<'_> {
+    fn now(&self) -> Duration {
+        self.cluster.world().clock
+    }
+
+    fn sleep(&self, duration: Duration) -> Result<()> {
+        self.cluster.world().clock += duration;
+        Ok(())
+    }
+
     fn output(&self, command: &Command) -> Result<Output> {
         table::check_command(&PVE9_PROGRAMS, command).unwrap();
         let world = &mut *self.cluster.world();
@@ -385,6 +409,15 @@ impl Runner for Server<'_> {
                 self.create_monitor(world, address)?;
             }
             ["pveceph", "mgr", "create"] => self.create_manager(world)?,
+            ["pveceph", "osd", "create", _] => {
+                if !self.root.exists(BOOTSTRAP_KEYRING) {
+                    self.write(BOOTSTRAP_KEYRING, KEY);
+                }
+                ensure!(
+                    self.read(BOOTSTRAP_KEYRING) == KEY,
+                    "RADOS permission error"
+                );
+            }
             ["pveceph", "pool", "create", name, ..] => {
                 world.pools.insert((*name).to_owned());
                 world.step()?;
@@ -428,6 +461,50 @@ fn ceph_forms_and_keeps_three_monitors_wherever_the_power_fails() {
         cluster.run_with_cuts(random, 20);
         cluster.assert_completes();
     }
+}
+
+#[test]
+fn the_others_go_on_without_a_node_that_dies_while_it_makes_its_monitor() {
+    for victim in 1..=3 {
+        let mut cluster = Cluster::new(4);
+        for number in 1..=4 {
+            let server = cluster.server(number);
+            server.set_packages("installed", 19);
+            NodeReport::update(&server.root, &server.name, |it| it.major = Some(19)).unwrap();
+        }
+        // A pass each takes the seat, makes the monitor, and finishes it.
+        for number in (1..victim).flat_map(|number| [number; 3]).chain([victim]) {
+            cluster.server(number).pass(usize::MAX).unwrap();
+        }
+        let server = cluster.server(victim);
+        server.pass(1).unwrap_err();
+        let report = NodeReport::read(&server.root, &server.name).unwrap();
+        assert_eq!(report.seat, Seat::Begun);
+
+        join(&server.root.path("/"), "pve4", 1, &[("pve4", 1)]);
+        cluster.members.retain(|it| *it != victim);
+        cluster.dead = Some(victim);
+        assert_eq!(cluster.settle(), "", "pve{victim} is dead");
+        assert_eq!(cluster.world().pools.len(), 1);
+
+        cluster.members.extend(cluster.dead.take());
+        cluster.assert_completes();
+    }
+}
+
+#[test]
+fn a_key_that_a_power_cut_has_left_empty_is_fetched_again() {
+    let cluster = Cluster::formed(3);
+    let server = cluster.server(1);
+    let manager_keyring = "/var/lib/ceph/mgr/ceph-pve1/keyring";
+    server.write(manager_keyring, "");
+    NodeReport::update(&server.root, "pve1", |report| report.seat = Seat::Begun).unwrap();
+    cluster.assert_completes();
+    assert_eq!(server.read(manager_keyring), KEY);
+
+    server.write(BOOTSTRAP_KEYRING, "");
+    let system = System::new(server.root.clone(), &server);
+    forming::create_osd(&system, "/dev/sdb".as_ref()).unwrap();
 }
 
 #[test]

@@ -113,6 +113,7 @@ impl HealthMonitor {
             Schedule::InScope => node.probes(probe.scope),
             Schedule::OnRealMachine => node.probes(probe.scope) && self.root.is_real(),
             Schedule::OnEveryNode => true,
+            Schedule::OnOtherNodes => !node.is_master,
             Schedule::Never => false,
         }
     }

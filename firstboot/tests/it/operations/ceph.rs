@@ -297,3 +297,15 @@ fn a_ceph_that_does_not_answer_is_not_healthy() {
     node.stub("ceph", Some("exit 1"));
     collect_until_status_says(&node, "the state of Ceph's writes is unknown");
 }
+
+#[test]
+fn a_node_that_is_not_the_master_reports_blocked_writes_too() {
+    let node = ceph_master(&[Alive, Alive]);
+    node.put("run/cias/guard.json", "");
+    let state = json!("undersized+degraded+peered");
+    set(&node, "status", "/pgmap/pgs_by_state/0/state_name", state);
+
+    collect_until_status_says(&node, "Ceph blocks writes");
+    let health = node.read_json("run/cias/status-page/health.json");
+    assert_eq!(health["value"]["covers_site"], false);
+}

@@ -11,6 +11,9 @@ use crate::pmxcfs;
 
 pub const CEPH_CONF: &str = "/etc/pve/ceph.conf";
 
+/// The daemons and `ceph-volume` find their configuration through this link.
+pub(super) const CONF_LINK: &str = "/etc/ceph/ceph.conf";
+
 pub struct CephConf(String);
 
 struct ConfLine<'a> {
@@ -24,6 +27,11 @@ struct ConfLine<'a> {
 /// Whether the cluster has a Ceph to ask. `pveceph init` alone makes none.
 pub fn is_set_up(root: &Sysroot) -> Result<bool> {
     Ok(CephConf::read(root)?.is_some_and(|conf| conf.has_monitors()))
+}
+
+/// Whether `pveceph` has prepared this node. This does not read `/etc/pve`, which may hang.
+pub fn is_linked(root: &Sysroot) -> bool {
+    root.path(CONF_LINK).is_symlink()
 }
 
 impl CephConf {

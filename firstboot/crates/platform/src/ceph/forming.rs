@@ -15,12 +15,13 @@ use cias_site::Network;
 use cias_site::ceph::CephRelease;
 use serde::Deserialize;
 
-use super::{CEPH_CONF, CephConf, Osd, OsdId, run};
+use super::conf::CONF_LINK;
+use super::{
+    CEPH_CONF, COMMAND_TIMEOUT, CephConf, Osd, OsdId, daemon_dir, pveceph, run, run_pveceph,
+};
 use crate::init::{self, ServiceAction};
 use crate::packages::{DPKG_STATUS_FILE, parse_status};
 use crate::{apt, pmxcfs};
-
-const COMMAND_TIMEOUT: Duration = Duration::from_mins(10);
 
 const DAEMON_PACKAGES: [&str; 4] = ["ceph-mon", "ceph-mgr", "ceph-osd", "ceph-volume"];
 
@@ -32,15 +33,6 @@ const APT_SOURCES: &str = "/etc/apt/sources.list.d/ceph.sources";
 const ADMIN_KEYRING: &str = "/etc/pve/priv/ceph.client.admin.keyring";
 const BOOTSTRAP_KEYRING: &str = "/var/lib/ceph/bootstrap-osd/ceph.keyring";
 const MONITOR_KEYRING: &str = "/etc/pve/priv/ceph.mon.keyring";
-
-/// The daemons and `ceph-volume` find their configuration through this link.
-const CONF_LINK: &str = "/etc/ceph/ceph.conf";
-
-fn pveceph(words: &[&str]) -> Command {
-    Command::new("pveceph")
-        .args(words.iter().copied())
-        .timeout(COMMAND_TIMEOUT)
-}
 
 fn ceph_volume(words: &[&str]) -> Command {
     Command::new("ceph-volume")
@@ -111,15 +103,9 @@ pub fn initialise(system: &System, network: Network) -> Result<()> {
         }
     }
     if CephConf::read(root)?.is_none_or(|conf| conf.fsid().is_none()) {
-        system
-            .runner
-            .run(&pveceph(&["init", "--network", &network.to_string()]))?;
+        run_pveceph(system, &["init", "--network", &network.to_string()])?;
     }
     Ok(())
-}
-
-fn daemon_dir(kind: &str, name: &str) -> String {
-    format!("/var/lib/ceph/{kind}/ceph-{name}")
 }
 
 pub fn has_monitor_store(root: &Sysroot, name: &str) -> Result<bool> {
@@ -163,9 +149,10 @@ pub fn create_monitor(system: &System, name: &str, address: Ipv4Addr) -> Result<
     }
 
     // The Master has the VIP in the same network, so the address must be named.
-    let command = pveceph(&["mon", "create", "--mon-address", &address.to_string()]);
-    system.runner.run(&command)?;
-    Ok(())
+    run_pveceph(
+        system,
+        &["mon", "create", "--mon-address", &address.to_string()],
+    )
 }
 
 /// `pveceph` enables a monitor last, when the quorum already depends on it.
@@ -206,8 +193,7 @@ pub fn ensure_manager(system: &System, name: &str) -> Result<()> {
 
     forget_failures(system, &unit)?;
     files::remove_dir_all(&system.root.path(&daemon_dir("mgr", name)))?;
-    system.runner.run(&pveceph(&["mgr", "create"]))?;
-    Ok(())
+    run_pveceph(system, &["mgr", "create"])
 }
 
 /// Makes a pool, and last its storage. Until that exists, this can be repeated.
@@ -260,10 +246,7 @@ pub fn create_osd(system: &System, disk: &Path) -> Result<()> {
     }
     // The OSD may get the id of a dead one.
     forget_failures(system, "ceph-osd@*")?;
-    system
-        .runner
-        .run(&pveceph(&["osd", "create", &disk.to_string_lossy()]))?;
-    Ok(())
+    run_pveceph(system, &["osd", "create", &disk.to_string_lossy()])
 }
 
 /// Has an OSD on a disk of this node run, now and after each boot.

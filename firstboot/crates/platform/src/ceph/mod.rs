@@ -16,7 +16,7 @@ use cias_host::runner::Command;
 use cias_host::system::{Sysroot, System};
 use serde::de::DeserializeOwned;
 
-pub use self::conf::{CEPH_CONF, CephConf, is_set_up};
+pub use self::conf::{CEPH_CONF, CephConf, is_linked, is_set_up};
 pub use self::daemons::CephDaemons;
 pub use self::monitors::{
     Monitor, delete_key, destroy_own_manager, destroy_own_monitor, monitors, remove_monitor,
@@ -26,9 +26,7 @@ pub use self::osds::{
     Osd, OsdChange, OsdId, OsdMap, Pool, change_osds, destroy_own_osd, has_local_osds,
     objection_to_destroy, osd_sizes, purge_osd, remove_host,
 };
-pub use self::status::{
-    CephStatus, HealthCheck, availability_complaint, health_complaint, usable_bytes,
-};
+pub use self::status::{CephStatus, availability_complaint, health_complaint, usable_bytes};
 
 /// Without a quorum of monitors `ceph` waits for minutes, and without a manager it may never end.
 const CEPH_TIMEOUT: Duration = Duration::from_secs(30);
@@ -44,6 +42,24 @@ fn ceph(words: &[&str]) -> Command {
         .args(["--conf", CEPH_CONF])
         .args(words.iter().copied())
         .timeout(CEPH_TIMEOUT)
+}
+
+/// Proxmox's commands wipe disks, and wait for daemons.
+const COMMAND_TIMEOUT: Duration = Duration::from_mins(10);
+
+fn pveceph(words: &[&str]) -> Command {
+    Command::new("pveceph")
+        .args(words.iter().copied())
+        .timeout(COMMAND_TIMEOUT)
+}
+
+fn run_pveceph(system: &System, words: &[&str]) -> Result<()> {
+    system.runner.run(&pveceph(words))?;
+    Ok(())
+}
+
+fn daemon_dir(kind: &str, name: &str) -> String {
+    format!("/var/lib/ceph/{kind}/ceph-{name}")
 }
 
 fn run(system: &System, words: &[&str]) -> Result<()> {

@@ -4,11 +4,10 @@ use std::net::{IpAddr, SocketAddr};
 
 use anyhow::{Context, Result};
 use cias_host::files;
-use cias_host::runner::Command;
 use cias_host::system::System;
 use serde::Deserialize;
 
-use super::{CEPH_CONF, CephConf, query, run};
+use super::{CEPH_CONF, CephConf, daemon_dir, query, run, run_pveceph};
 use crate::pmxcfs;
 
 #[derive(Clone, Debug, Deserialize)]
@@ -83,10 +82,8 @@ pub fn destroy_own_manager(system: &System, name: &str) -> Result<()> {
 
 /// `pveceph` fails without the daemon's directory, which an interrupted run may have deleted.
 fn destroy_own(system: &System, kind: &str, name: &str) -> Result<()> {
-    let directory = format!("/var/lib/ceph/{kind}/ceph-{name}");
-    if system.root.try_exists(&directory)? {
-        let command = Command::new("pveceph").args([kind, "destroy", name]);
-        system.runner.run(&command)?;
+    if system.root.try_exists(&daemon_dir(kind, name))? {
+        run_pveceph(system, &[kind, "destroy", name])?;
     }
     Ok(())
 }

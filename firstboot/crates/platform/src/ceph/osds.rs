@@ -1,14 +1,13 @@
 //! Ceph's OSDs and pools.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use anyhow::Result;
 use cias_host::runner::Command;
 use cias_host::system::{Sysroot, System};
 use serde::Deserialize;
 
-use super::{ceph, objection, query, run};
+use super::{ceph, objection, query, run, run_pveceph};
 
 /// Ceph gives the id of a purged OSD to the next new one, so records name an OSD by its UUID.
 pub type OsdId = u32;
@@ -17,7 +16,6 @@ pub type OsdId = u32;
 #[derive(Clone, Debug, Deserialize)]
 pub struct OsdMap {
     pub epoch: u64,
-    flags: String,
     pub osds: Vec<Osd>,
     pub pools: Vec<Pool>,
 }
@@ -44,11 +42,6 @@ pub struct Pool {
 impl OsdMap {
     pub fn read(system: &System) -> Result<Self> {
         query(system, &["osd", "dump"])
-    }
-
-    /// Whether somebody has run `ceph osd pause`.
-    pub fn is_paused(&self) -> bool {
-        self.flags.split(',').any(|flag| flag == "pausewr")
     }
 
     pub fn ids_where(&self, matches: impl Fn(&Osd) -> bool) -> Vec<OsdId> {
@@ -137,12 +130,7 @@ pub fn destroy_own_osd(system: &System, id: OsdId) -> Result<()> {
     system.runner.run(&stop)?;
     // `pveceph` refuses until the monitors have noticed.
     run(system, &["osd", "down", &id])?;
-
-    let destroy = Command::new("pveceph")
-        .args(["osd", "destroy", &id, "--cleanup", "1"])
-        .timeout(Duration::from_mins(10));
-    system.runner.run(&destroy)?;
-    Ok(())
+    run_pveceph(system, &["osd", "destroy", &id, "--cleanup", "1"])
 }
 
 /// Makes Ceph forget an OSD that is down, **whatever data it has**. Its disk is not touched.

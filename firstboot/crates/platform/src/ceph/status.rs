@@ -13,7 +13,6 @@ const NO_MANAGER: &str = "no manager is active, so the state of the data is unkn
 /// As `ceph status` prints it.
 #[derive(Clone, Debug, Deserialize)]
 pub struct CephStatus {
-    pub fsid: String,
     pub health: Health,
     pub quorum_names: Vec<String>,
     pub monmap: MonitorSummary,
@@ -57,7 +56,6 @@ pub struct ManagerSummary {
 #[derive(Clone, Debug, Deserialize)]
 pub struct OsdSummary {
     pub epoch: u64,
-    pub num_osds: usize,
     pub num_up_osds: usize,
 }
 
@@ -125,6 +123,22 @@ impl CephStatus {
     /// Why some data may lack a copy or be on the move, if so.
     pub fn why_not_clean(&self) -> Option<String> {
         self.describe_groups(self.unclean_groups(), "not clean")
+    }
+
+    /// Whether somebody has run `ceph osd pause`.
+    pub fn is_paused(&self) -> bool {
+        self.message_of("OSDMAP_FLAGS")
+            .is_some_and(|flags| flags.contains("pausewr"))
+    }
+
+    /// What those of the checks with these `codes` say that fail, and are not muted.
+    pub fn complaints(&self, codes: &[&str]) -> Option<String> {
+        let failing = codes.iter().filter_map(|it| self.health.checks.get(*it));
+        let messages: Vec<&str> = failing
+            .filter(|it| !it.muted)
+            .map(|it| it.summary.message.as_str())
+            .collect();
+        (!messages.is_empty()).then(|| messages.join("; "))
     }
 
     fn message_of(&self, code: &str) -> Option<String> {

@@ -87,6 +87,11 @@ impl HaStatus {
         )
     }
 
+    /// Whether ha-manager has given up on a guest.
+    pub fn has_failed(&self, kind: GuestKind, id: u32) -> bool {
+        self.state_of(kind, id) == Some("error")
+    }
+
     fn state_of(&self, kind: GuestKind, id: u32) -> Option<&str> {
         let resource = self.resources.get(&ha::service_id(kind, id))?;
         Some(&resource.state)

@@ -86,7 +86,7 @@ pub fn ha_manager_guests(root: &Sysroot) -> Result<BTreeSet<u32>> {
         .collect())
 }
 
-/// Whether a guest is a resource in the state `disabled`, which only an administrator sets.
+/// Whether a guest is a resource in the state `disabled`, in which nothing may start it.
 pub fn is_disabled(root: &Sysroot, id: u32) -> Result<bool> {
     let sections = parse_storage_cfg(&pmxcfs::read_or_empty(root, RESOURCES_FILE)?);
     let section = sections.get(&id.to_string());
@@ -114,6 +114,11 @@ pub fn add_resource(kind: GuestKind, id: u32) -> Command {
 /// Takes a guest out of HA, and leaves it running.
 pub fn remove_resource(kind: GuestKind, id: u32) -> Command {
     Command::new("ha-manager").args(["remove", &service_id(kind, id)])
+}
+
+/// Asks for a `state` such as `started`. A resource that has failed accepts only `disabled`.
+pub fn request_state(kind: GuestKind, id: u32, state: &str) -> Command {
+    Command::new("ha-manager").args(["set", &service_id(kind, id), "-state", state])
 }
 
 /// Asks for a migration to the node `target`: live for a VM, with a restart for a container.

@@ -15,7 +15,7 @@ use cias_status_page::promises::{Problem, Promise, PromiseState};
 use cias_status_page::readings::Reading;
 
 use super::{Check, Outcome, ProbedNode, pending, warning};
-use crate::ceph::health::{CephView, NodePresence};
+use crate::ceph::health::{CephView, NodePresence, write_problem};
 use crate::ceph::noout;
 use crate::cluster::peers;
 
@@ -66,11 +66,7 @@ impl Check for CephHealth {
             return Ok(None);
         }
 
-        // At the collector's low priority, `ceph` misses its deadline on a busy node. This raises
-        // only the priority of this thread and its children.
-        if let Err(error) = rustix::process::setpriority_process(None, 0) {
-            log::debug!("Ceph is asked at a low priority: {error}");
-        }
+        raise_priority();
         match self.ask(system, node) {
             Ok(result) => {
                 *last_result() = result;
@@ -153,6 +149,34 @@ impl CephHealth {
     }
 }
 
+/// At the collector's low priority, `ceph` misses its deadline on a busy node. This raises only the
+/// priority of this thread and its children.
+fn raise_priority() {
+    if let Err(error) = rustix::process::setpriority_process(None, 0) {
+        log::debug!("Ceph is asked at a low priority: {error}");
+    }
+}
+
+/// The other nodes ask only about writes, without which their own guests stand still.
+#[expect(clippy::unnecessary_wraps, reason = "the signature of every probe")]
+pub(super) fn check_writes(system: &System, node: &ProbedNode) -> Result<Outcome> {
+    let root = &system.root;
+    let is_of_site = node.site.ceph.enable;
+    let has_ceph = ceph::supports_all_calls(root)
+        && (is_of_site || ceph::is_linked(root))
+        && ceph::is_set_up(root).unwrap_or(true);
+    if !has_ceph {
+        return Ok(None);
+    }
+
+    raise_priority();
+    Ok(match CephStatus::read(system) {
+        Ok(status) if is_of_site && status.pgmap.num_pgs == 0 => None,
+        Ok(status) => Some(Vec::from_iter(write_problem(&status))),
+        Err(_) => Some(vec![no_answer(Promise::Writes).with_command("ceph status")]),
+    })
+}
+
 fn read_nodes(root: &Sysroot) -> Result<BTreeMap<String, NodePresence>> {
     let members = Members::read(root)?.unwrap_or_default();
     let mut nodes = BTreeMap::new();
@@ -182,8 +206,7 @@ impl Check for CephShare {
 }
 
 fn outcome_for(promise: Promise) -> Outcome {
-    let subject = promise.as_str();
-    let id = format!("{CEPH_PROBE}-{subject}");
+    let id = format!("{CEPH_PROBE}-{}", promise.as_str());
     match &*last_result() {
         CephResult::Unused => None,
         CephResult::NotAsked => Some(vec![pending(id, "it is checked for the first time")]),
@@ -192,10 +215,14 @@ fn outcome_for(promise: Promise) -> Outcome {
             Some(share.clone())
         }
         CephResult::Answered(..) | CephResult::NoAnswer => {
-            let message = format!("the state of Ceph's {subject} is unknown: it does not answer");
-            Some(vec![
-                Problem::new(PromiseState::Unknown, id, message).with_cause(CEPH_PROBE),
-            ])
+            Some(vec![no_answer(promise).with_cause(CEPH_PROBE)])
         }
     }
+}
+
+fn no_answer(promise: Promise) -> Problem {
+    let subject = promise.as_str();
+    let id = format!("{CEPH_PROBE}-{subject}");
+    let message = format!("the state of Ceph's {subject} is unknown: it does not answer");
+    Problem::new(PromiseState::Unknown, id, message)
 }

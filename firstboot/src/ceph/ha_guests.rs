@@ -1,0 +1,180 @@
+//! Starts this node's HA guests once their pool is back, if ha-manager has run out of attempts.
+//!
+//! Holding ha-manager back instead would also hold up the guests that need no Ceph.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use anyhow::Result;
+use cias_host::system::{Sysroot, System};
+use cias_host::{clock, files, outcome};
+use cias_platform::cluster::liveness;
+use cias_platform::fencing::ha_status::HaStatus;
+use cias_platform::guests::{ha, local};
+use cias_platform::{ceph, init, programs};
+use cias_status_page::promises::{HealthReading, problems_in};
+use cias_status_page::readings::Reading;
+
+use super::health::{ACCESS_PROBE, WRITES_PROBLEM};
+use crate::cluster::peers;
+use crate::state::journal;
+
+/// The guests that CIAS has disabled, which is the only way out of ha-manager's state `error`.
+const RESTART_RECORD: &str = "/var/lib/cias/ceph-restarts.json";
+
+/// ha-manager's last attempt may end this long after Ceph's return.
+const AFTERMATH: Duration = Duration::from_mins(2);
+
+#[derive(Default)]
+pub(crate) struct HaRestarter {
+    /// When the probes last had doubts about Ceph's writes.
+    blocked_at: Option<Duration>,
+    /// The failed guests that stay as they are: they had failed before the outage, or have had their
+    /// restart. `None` until the first look.
+    given_up: Option<BTreeSet<u32>>,
+}
+
+impl HaRestarter {
+    pub(crate) fn check(&mut self, root: &Sysroot) -> Result<()> {
+        if !liveness::is_writable(root)
+            || !ceph::is_set_up(root)?
+            || init::is_shutting_down(root)
+            || root.try_exists(&peers::maintenance_marker(
+                &journal::read_identity(root)?.name,
+            ))?
+        {
+            return Ok(());
+        }
+        let health = Reading::<HealthReading>::read_last(root).filter(Reading::is_fresh);
+        let is_writable = health.is_some_and(|reading| {
+            problems_in(&reading.value.results)
+                .iter()
+                .all(|(_, it)| ![WRITES_PROBLEM, ACCESS_PROBE].contains(&it.name()))
+        });
+        let runner = programs::quiet_runner();
+        self.update(
+            &System::new(root.clone(), &runner),
+            !is_writable,
+            clock::monotonic(),
+        )
+    }
+
+    fn update(&mut self, system: &System, is_blocked: bool, now: Duration) -> Result<()> {
+        let root = &system.root;
+        let status = HaStatus::read(root);
+        let (failed, others): (Vec<_>, Vec<_>) = local::local_guests(root)?
+            .into_iter()
+            .partition(|it| status.has_failed(it.kind, it.id));
+        let failed_ids: BTreeSet<u32> = failed.iter().map(|it| it.id).collect();
+
+        if is_blocked {
+            self.blocked_at = Some(now);
+        } else if self.blocked_at.is_none_or(|at| now > at + AFTERMATH) {
+            self.given_up = None;
+        }
+        let given_up = self.given_up.get_or_insert_with(|| failed_ids.clone());
+
+        let mut begun: BTreeSet<u32> = root.try_read_json(RESTART_RECORD)?.unwrap_or_default();
+        let mut results = Vec::new();
+        for guest in others.iter().filter(|it| begun.contains(&it.id)) {
+            if ha::is_disabled(root, guest.id)? {
+                log::info!("ceph: starting the guest {}, whose pool is back", guest.id);
+                let start = ha::request_state(guest.kind, guest.id, "started");
+                results.push(system.runner.run(&start).map(drop));
+            }
+        }
+        if results.iter().all(Result::is_ok) {
+            begun.retain(|id| failed_ids.contains(id));
+        }
+
+        let resources = ha::resources(root)?;
+        let mut due = failed;
+        due.retain(|it| {
+            let is_wanted = resources
+                .get(&it.id)
+                .is_some_and(|resource| resource.is_to_run);
+            !is_blocked
+                && it.is_on_ceph
+                && is_wanted
+                && (given_up.insert(it.id) || begun.contains(&it.id))
+        });
+        begun.extend(due.iter().map(|it| it.id));
+        files::write_if_changed(
+            &root.path(RESTART_RECORD),
+            serde_json::to_vec(&begun)?,
+            0o644,
+        )?;
+        for guest in due {
+            let disable = ha::request_state(guest.kind, guest.id, "disabled");
+            results.push(system.runner.run(&disable).map(drop));
+        }
+        outcome::join_errors(results)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use cias_host::testing::Tree;
+    use cias_host::testing::cluster::put;
+    use cias_platform::programs::Pve9Fake;
+    use cias_platform::testing::mark_as_pve9;
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn only_a_wanted_guest_that_has_failed_for_lack_of_ceph_is_restarted() {
+        let tree = Tree::from_text(
+            "/etc/pve/local -> nodes/a\n/etc/pve/qemu-server -> nodes/a/qemu-server\n\
+             /etc/pve/storage.cfg = rbd: guests\n/var/lib/cias/\n\
+             /etc/pve/nodes/a/qemu-server/101.conf = virtio0: guests:vm-101-disk-0\n\
+             /etc/pve/nodes/a/qemu-server/102.conf = virtio0: nas:102/vm-102-disk-0.raw\n",
+        );
+        let root = tree.root();
+        mark_as_pve9(&root);
+
+        let mut restarter = HaRestarter::default();
+        for (minute, is_blocked, requested, state, wanted) in [
+            // The guest had failed before the outage.
+            (0, true, "started", "error", ""),
+            (1, false, "started", "error", ""),
+            // The guest gets one restart.
+            (10, false, "started", "started", ""),
+            (11, true, "started", "error", ""),
+            (12, false, "started", "error", "disabled"),
+            (12, false, "disabled", "error", ""),
+            (12, false, "disabled", "stopped", "started"),
+            (12, false, "started", "error", ""),
+            // The administrator disables the guest meanwhile.
+            (20, false, "started", "started", ""),
+            (21, true, "started", "error", ""),
+            (22, false, "disabled", "error", ""),
+            (22, false, "disabled", "stopped", ""),
+            // The last attempt ends just after the outage, and then the administrator stops the guest.
+            (30, true, "started", "started", ""),
+            (31, false, "started", "error", "disabled"),
+            (31, false, "stopped", "stopped", ""),
+            // The failure has another reason.
+            (40, false, "started", "started", ""),
+            (41, false, "started", "error", ""),
+        ] {
+            let resources = format!("vm: 101\n\tstate {requested}\n\nvm: 102\n");
+            put(&root.path("/etc/pve/ha/resources.cfg"), &resources);
+            let row = json!({"node": "a", "state": state});
+            let status = json!({"service_status": {"vm:101": row, "vm:102": row}}).to_string();
+            put(&root.path("/etc/pve/ha/manager_status"), &status);
+
+            let fake = Pve9Fake::default();
+            restarter
+                .update(
+                    &fake.on(tree.root()),
+                    is_blocked,
+                    Duration::from_mins(minute),
+                )
+                .unwrap();
+            let calls = fake.lines().concat();
+            let request = calls.trim_start_matches("ha-manager set vm:101 -state ");
+            assert_eq!(request, wanted, "minute {minute}: {requested} {state}");
+        }
+    }
+}
