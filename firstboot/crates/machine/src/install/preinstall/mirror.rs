@@ -21,12 +21,14 @@ pub(super) fn choose_pair<'a>(
         [first, second, others @ ..] => (*first, *second, others),
     };
 
+    // Proxmox's installer allows a tenth of whichever disk it lists first.
+    let sizes_match = first.size.abs_diff(second.size) <= first.size.min(second.size) / 10;
     let is_ambiguous = others
         .first()
         .is_some_and(|third| match filter.pick.as_deref() {
             None => true,
             Some("first") => false,
-            Some(_) => third.size == second.size,
+            Some(_) => sizes_match && third.size == second.size,
         });
     if is_ambiguous {
         return Err(format!(
@@ -35,8 +37,7 @@ pub(super) fn choose_pair<'a>(
         ));
     }
 
-    // Proxmox's installer allows a tenth of whichever disk it lists first.
-    if first.size.abs_diff(second.size) > first.size.min(second.size) / 10 {
+    if !sizes_match {
         return Err(format!(
             "the disks of a mirror may differ in size by a tenth, but {} has {} and {} has {}",
             first.path.display(),
