@@ -5,6 +5,7 @@
 pub(crate) mod alerts;
 pub(crate) mod backlog;
 pub mod event;
+mod held;
 pub mod mail;
 pub(crate) mod maincf;
 mod queue;

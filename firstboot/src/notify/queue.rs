@@ -12,7 +12,7 @@ use cias_host::{files, logging};
 use cias_site::Site;
 use serde::{Deserialize, Serialize};
 
-use super::{Event, NotifyChannel, SendOutcome, warn_undelivered};
+use super::{Event, NotifyChannel, SendOutcome, held, warn_undelivered};
 use crate::state::runtime::RUN_DIR;
 
 /// Only root may read this directory.
@@ -78,19 +78,19 @@ pub(super) fn enqueue(
         since,
         event: event.clone(),
     };
-    // The process number and the nanoseconds make the name unique.
-    let nanos = SystemTime::now()
-        .duration_since(SystemTime::UNIX_EPOCH)
-        .map_or(0, |time| time.subsec_nanos());
-    let name = format!(
-        "{since:012}-{nanos:09}-{}-{}.json",
-        std::process::id(),
-        channel.as_str()
-    );
+    let name = format!("{}-{}.json", unique_file_stem(since), channel.as_str());
     let json = serde_json::to_vec(&item)?;
     in_writable_dir(root, |directory| {
         files::write(&directory.join(&name), &json, 0o600)
     })
+}
+
+/// Sorts by `since`. The process number and the nanoseconds make it unique.
+pub(super) fn unique_file_stem(since: u64) -> String {
+    let nanos = SystemTime::now()
+        .duration_since(SystemTime::UNIX_EPOCH)
+        .map_or(0, |time| time.subsec_nanos());
+    format!("{since:012}-{nanos:09}-{}", std::process::id())
 }
 
 /// Runs `write` in the queue's directory on the disk, and if that fails, in the one in memory.
@@ -158,6 +158,7 @@ impl QueueSender {
 
     /// Retries the queued messages of each channel whose backoff is over.
     pub(crate) fn retry_due(&mut self, system: &System, site: &Site) {
+        held::send_abandoned(system, site, unix_now());
         self.retry_due_at(system, site, self.started.elapsed());
     }
 

@@ -335,14 +335,13 @@ impl FailoverManager {
 
     /// Notifies the administrator from a new thread, so that the caller does not wait for a mail
     /// server.
-    fn notify(
+    fn notify<T: 'static>(
         self: &Arc<Self>,
-        send: fn(&System, &cias_site::Site, Event) -> Vec<notify::NotifyChannel>,
+        send: fn(&System, &cias_site::Site, Event) -> T,
         event: Event,
     ) {
         self.spawn(move |manager| {
-            // `send` logs each channel that fails, so the only error here is a log that cannot be
-            // opened.
+            // `send` logs each channel that fails, so there is nothing more to report.
             let _ = manager.with_log(|system| Ok(send(system, &manager.node.site, event)));
         });
     }
@@ -360,14 +359,10 @@ impl FailoverManager {
             return self.notify(notify::send_event, event);
         }
 
-        let event = event.after_loss_of(&lost);
-        self.spawn(move |manager| {
-            let was_sent =
-                notify::alerts::send_with_alert(&manager.node.root, &manager.node.site, &event);
-            if !was_sent {
-                manager.notify(notify::send_event, event);
-            }
-        });
+        self.notify(
+            |system, site, event| notify::alerts::send_with_alert(system, site, &event),
+            event.after_loss_of(&lost),
+        );
     }
 
     /// Runs the metadata server if this node is elected. Otherwise stops it, and follows the

@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use cias_host::clock;
 use cias_host::system::{Sysroot, System};
-use cias_platform::programs::quiet_runner;
+use cias_host::wait::Wait;
 use cias_site::Site;
 use cias_status_page::problem::{UNREACHABLE_PROBLEM, name_in};
 use cias_status_page::promises::{HealthReading, PromiseState};
@@ -26,6 +26,7 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use self::outbox::{Outbox, Sender};
 use super::event::{Event, LocalNode};
+use super::{held, send_event};
 
 /// So long after the loss of a node, the monitor has published it, and has raised its alert.
 const LOSS_PUBLISHED_AFTER: Duration = Duration::from_secs(15);
@@ -84,20 +85,22 @@ pub(crate) enum Delivery {
 pub(crate) type Deliveries = BTreeMap<String, Delivery>;
 
 /// Sends the event of a `failover` in one message with the alert about the lost node, and waits for
-/// that alert while it is about to come. Returns false if the caller must send the event alone.
-pub(crate) fn send_with_alert(root: &Sysroot, site: &Site, failover: &Event) -> bool {
-    let runner = quiet_runner();
-    let system = System::new(root.clone(), &runner);
-    let began = clock::monotonic();
-    loop {
-        match sender::send_failover(&system, site, failover, clock::monotonic()) {
-            Ok(true) => return true,
-            Ok(false) if is_alert_coming(root, clock::since(began)) => {
-                std::thread::sleep(Duration::from_secs(1));
-            }
-            _ => return false,
+/// that alert while it is about to come. If none comes, the event is sent alone.
+pub(crate) fn send_with_alert(system: &System, site: &Site, failover: &Event) {
+    held::keep_during(&system.root, failover, || {
+        let began = clock::monotonic();
+        let mut was_sent = false;
+        let waited = Wait::new(system.runner, LOSS_ALERTED_AFTER).until(|| {
+            was_sent = sender::send_failover(system, site, failover, clock::monotonic())?;
+            Ok(was_sent || !is_alert_coming(&system.root, clock::since(began)))
+        });
+        if let Err(error) = waited {
+            log::debug!("the failover is reported without its alert: {error:#}");
         }
-    }
+        if !was_sent {
+            send_event(system, site, failover.clone());
+        }
+    });
 }
 
 fn is_alert_coming(root: &Sysroot, waited: Duration) -> bool {
@@ -110,7 +113,7 @@ fn is_alert_coming(root: &Sysroot, waited: Duration) -> bool {
         .iter()
         .filter(|it| it.name() == UNREACHABLE_PROBLEM);
     match losses.map(|it| Duration::from_secs(it.age_seconds)).min() {
-        Some(age) => age.max(waited) < LOSS_ALERTED_AFTER,
+        Some(age) => age < LOSS_ALERTED_AFTER,
         None => waited < LOSS_PUBLISHED_AFTER,
     }
 }
