@@ -2,7 +2,7 @@
 """A stand-in for proxmox-boot-tool, with the real GRUB and systemd-boot. Read in the source.
 
 It knows one kernel and no Secure Boot, and writes GRUB's menu itself, because update-grub takes an emulated server long.
-As with the real tool, no other process sees its mounts.
+Every kernel boots quietly. As with the real tool, no other process sees its mounts.
 """
 
 import sys
@@ -84,7 +84,7 @@ def copy_kernel(esp: Path) -> None:
     [kernel] = Path("/boot").glob("vmlinuz-*")
     version = kernel.name.removeprefix("vmlinuz-")
     initrd = kernel.with_name(f"initrd.img-{version}")
-    options = Path("/etc/kernel/cmdline").read_text().strip()
+    options = Path("/etc/kernel/cmdline").read_text().strip() + " quiet"
 
     place = f"EFI/proxmox/{version}" if IS_UEFI else ""
     (esp / place).mkdir(exist_ok=True)
@@ -93,7 +93,7 @@ def copy_kernel(esp: Path) -> None:
         entry = f"version {version}\noptions {options}\nlinux /{place}/{kernel.name}\ninitrd /{place}/{initrd.name}\n"
         (esp / f"loader/entries/proxmox-{version}.conf").write_text(entry)
     else:
-        commands = f"linux /{kernel.name} ro {options} quiet\ninitrd /{initrd.name}\n"
+        commands = f"linux /{kernel.name} ro {options}\ninitrd /{initrd.name}\n"
         (esp / "grub/grub.cfg").write_text(f"set timeout=0\nmenuentry 'Proxmox VE' {{\n{commands}}}\n")
 
 

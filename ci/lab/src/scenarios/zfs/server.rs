@@ -160,8 +160,12 @@ impl ZfsServer {
                     !["slow", "silent"].contains(&kind),
                     "the node was not examined: {finding}"
                 );
-                if kind.starts_with("zfs") || kind == "esp" {
-                    found.extend(finding["found"].as_str());
+                let text = finding["found"].as_str().context("reading a finding")?;
+                if ["ZFS", "ESP", "rpool"]
+                    .iter()
+                    .any(|word| text.contains(word))
+                {
+                    found.push(text);
                 }
             }
             let is_found = |part: &&str| found.iter().any(|text| text.contains(part));
