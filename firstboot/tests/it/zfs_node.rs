@@ -150,7 +150,9 @@ fn the_doctor_names_each_step_that_a_replacement_still_lacks() {
     let node = mirrored_node();
     fs::remove_file(node.path("dev/disk/by-uuid/BBBB-BBBB")).unwrap();
     set_pool(&node, "rpool", "DEGRADED", "half-missing.txt");
-    assert_findings(&node, &["warning zfs-pool:rpool"], "replace-a-system-disk");
+    assert_findings(&node, &["warning zfs-pool:rpool"], "remaining system disk");
+    set_pool(&node, "rpool", "DEGRADED", "replacing.txt");
+    assert_findings(&node, &["warning zfs-pool:rpool"], "is copying");
 
     set_pool(&node, "rpool", "ONLINE", "healthy.txt");
     let wanted = ["warning esp:BBBB-BBBB", "warning esp:vdb"];

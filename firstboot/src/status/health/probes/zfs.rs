@@ -9,8 +9,6 @@ use cias_status_page::promises::{Problem, PromiseState};
 use super::{Outcome, ProbedNode, failed, warning};
 use crate::services::zfs_root::esp::{self, Esp, EspState};
 
-const REPLACEMENT_GUIDE: &str = "docs/how-to/replace-a-system-disk.md";
-
 pub(super) fn check_pools(system: &System, node: &ProbedNode) -> Result<Outcome> {
     let pools = zfs::pools(&system.root)?;
     if pools.is_empty() {
@@ -69,11 +67,11 @@ fn pool_problems(
     let mut problems = Vec::from_iter(error_problem(pool, &status));
     if state == DEGRADED {
         let remedy = if status.is_resilvering {
-            "ZFS is copying data to a disk, so wait for that".to_owned()
+            "ZFS is copying data to a disk, so wait for that"
         } else if holds_system {
-            format!("replace the failed system disk, as {REPLACEMENT_GUIDE} describes")
+            "give a new disk the partitions of the remaining system disk, and then use `zpool replace` and `proxmox-boot-tool`"
         } else {
-            "replace the failed disk with `zpool replace`".to_owned()
+            "replace the failed disk with `zpool replace`"
         };
         let message = format!(
             "the ZFS pool {pool} is degraded: it may not survive the loss of another disk; {remedy}"
@@ -133,14 +131,19 @@ pub(super) fn check_esps(system: &System, _: &ProbedNode) -> Result<Outcome> {
         .iter()
         .filter_map(|esp| disk_of(root, &esp.partition(root)?))
         .collect();
-    for device in PoolStatus::read(system, zfs::pool_of(&dataset))?.devices {
+    let status = PoolStatus::read(system, zfs::pool_of(&dataset))?;
+    // A new disk gets its ESP after its data.
+    if status.is_resilvering {
+        return Ok(Some(problems));
+    }
+    for device in status.devices {
         if device.state == ONLINE
             && !device.is_auxiliary
             && let Some(disk) = disk_of(root, &device.name)
             && !disks_with_esp.contains(&disk)
         {
             let cause = format!(
-                "/dev/{disk} has no ESP that gets the kernels; make it bootable, as {REPLACEMENT_GUIDE} describes"
+                "/dev/{disk} has no ESP that gets the kernels; make one of its second partition with `proxmox-boot-tool format` and `init`"
             );
             problems.push(cannot_boot(&disk, &cause));
         }
