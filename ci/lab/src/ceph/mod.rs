@@ -47,18 +47,39 @@ const STANDINS: [(&str, &str); 6] = [
     ("enforce-firewall", "/usr/sbin/enforce-firewall"),
 ];
 
+/// The prefix of the addresses in [`CEPH_NETWORK`].
+pub(crate) const CEPH_NETWORK_PREFIX: &str = "172.16.0.";
+
+const CEPH_NETWORK: &str = "
+[[networks]]
+name = 'storage'
+ports = ['enp2s0']
+subnet = '172.16.0.0/24'
+carries = ['ceph']
+";
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum CephSite {
+    Plain,
+    /// Ceph has the second switch.
+    WithNetwork,
+    /// The site has no shared storage, and the administrator sets Ceph up.
+    ByHand,
+}
+
 /// Makes a site with Ceph, builds its ISO, and installs that on the disks `system` and `data` in
 /// `directory`. Returns the site file.
 pub(crate) fn build_disks(
     lab: &Lab,
     directory: &Path,
+    kind: CephSite,
     backup_storage: &str,
 ) -> Result<DocumentMut> {
     let layer = ensure_layer(lab)?;
     cache::remove(directory)?;
     fs::create_dir_all(directory)?;
     let files = LabSite::in_directory(directory);
-    let site = init_site(lab, &files, backup_storage)?;
+    let site = init_site(lab, &files, kind, backup_storage)?;
 
     let iso = directory.join("cluster.iso");
     let root = directory.join("root");
@@ -90,22 +111,32 @@ pub(crate) fn build_disks(
 
 /// Runs `init` as docs/how-to/use-ceph.md does. The edits only make up for the lab's lack of the
 /// internet and of a backup scheduler.
-fn init_site(lab: &Lab, files: &LabSite, backup_storage: &str) -> Result<DocumentMut> {
+fn init_site(
+    lab: &Lab,
+    files: &LabSite,
+    kind: CephSite,
+    backup_storage: &str,
+) -> Result<DocumentMut> {
+    let storage = if kind == CephSite::ByHand {
+        "none"
+    } else {
+        "ceph"
+    };
     run(Command::new(path_arg(&lab.programs.builder))
         .args(["init", "--out", &path_arg(&files.file)])
         .args(["--iso", &path_arg(&lab.base.iso)])
-        .args([
-            "--shared-storage",
-            "ceph",
-            "--backup-storage",
-            backup_storage,
-        ])
+        .args(["--shared-storage", storage])
+        .args(["--backup-storage", backup_storage])
         .args(["--gateway", &format!("{ROUTER}/24")])
         .args(["--addresses", "192.168.1.11..192.168.1.19"])
         .args(["--mail", "admin@example.com", "--accept-eula"])
         .args(["--password-hash", &site::root_password_hash()?]))?;
 
-    let mut site: DocumentMut = fs::read_to_string(&files.file)?.parse()?;
+    let mut text = fs::read_to_string(&files.file)?;
+    if kind == CephSite::WithNetwork {
+        text += CEPH_NETWORK;
+    }
+    let mut site: DocumentMut = text.parse()?;
     site::open_to_lab(&mut site, &files.key)?;
     site["notify"]["relay"] = value(rack::MAIL_RELAY);
     if backup_storage != "none" {

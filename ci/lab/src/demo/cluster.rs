@@ -36,7 +36,7 @@ pub fn run_cluster(lab: &Lab, work: &Path, uses_ceph: bool) -> Result<()> {
     let directory = lab.directory.join("demo-cluster-iso");
     let (site, nodes) = if uses_ceph {
         (
-            ceph::build_disks(lab, &directory, "none")?,
+            ceph::build_disks(lab, &directory, ceph::CephSite::Plain, "none")?,
             ceph::NODE_ADDRESSES.as_slice(),
         )
     } else {

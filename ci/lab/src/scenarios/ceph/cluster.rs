@@ -77,10 +77,14 @@ impl CephCluster<'_> {
         self.retry(|| self.run(line))
     }
 
-    /// Runs a line on the first server that is on. If that server shuts down meanwhile, the command
-    /// hangs until [`Self::running`] resumes it.
+    /// Runs a line on the first server that is on.
     pub(super) fn run(&self, line: &str) -> Result<String> {
         let index = *self.running()?.first().context("all servers are off")?;
+        self.run_on(index, line)
+    }
+
+    /// If the server shuts down meanwhile, the command hangs until [`Self::running`] resumes it.
+    pub(super) fn run_on(&self, index: usize, line: &str) -> Result<String> {
         let output = tempfile::NamedTempFile::new()?;
         let mut command = self.rack.servers[index]
             .spawn(line, output.reopen()?)?

@@ -1,9 +1,11 @@
-//! A server in QEMU, which has udev, LVM and the real `ceph-volume`, joins those in containers.
+//! A server in QEMU, which has udev, LVM and the real `ceph-volume`, gives its disk to the Ceph in
+//! containers. Emulation is too slow for a node's daemons, so it runs only `cias disk`, which shares
+//! the agent's code.
 
 use std::fs;
 use std::path::PathBuf;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 
 use super::cluster::CephCluster;
 use crate::backends::qemu::guest::{BootSource, QemuGuest};
@@ -19,6 +21,8 @@ const INSTALLER: &str = "ci/lab/standins/ceph/install-for-qemu";
 
 /// The OSD that follows those of the containers.
 const OSD: &str = "osd.3";
+
+const DISK: &str = "/dev/disk/by-id/nvme-QEMU_NVMe_Ctrl_DATA";
 
 fn directory(cluster: &CephCluster) -> PathBuf {
     cluster.disks.join("emulated")
@@ -39,6 +43,13 @@ pub(super) fn install(cluster: &mut CephCluster) -> Result<()> {
     cache::remove(&directory)?;
     fs::create_dir(&directory)?;
     let base = pve9::base_system(&cluster.rack.lab.base_options)?;
+    cluster.rack.authorize_site_key()?;
+    cluster.run("mkdir -p /tmp/pve && cp -rP /etc/pve/* /etc/pve/.{members,vmlist} /tmp/pve && tar -cf /tmp/pve.tar -C /tmp pve")?;
+    let archive = cluster.rack.servers[0].path("/tmp/pve.tar");
+    fs::copy(
+        archive.context("the server is off")?,
+        directory.join("pve.tar"),
+    )?;
     run_script(
         "unshare --net --mount --ipc --uts --pid --fork \"$@\"",
         &[
@@ -51,11 +62,10 @@ pub(super) fn install(cluster: &mut CephCluster) -> Result<()> {
 
     copy_sparse(&directory.join("system"), &directory.join("SYSTEM.raw"))?;
     copy_sparse(&cluster.disks.join("data"), &directory.join("DATA.raw"))?;
-    cluster.rack.authorize_site_key()?;
     boot(cluster)
 }
 
-/// Powers the server on, and waits until its OSD has its share of the pool.
+/// Powers the server on, and waits for a login.
 fn boot(cluster: &mut CephCluster) -> Result<()> {
     let directory = directory(cluster);
     let disks = ["SYSTEM", "DATA"].map(|serial| VirtualDisk {
@@ -87,10 +97,30 @@ fn boot(cluster: &mut CephCluster) -> Result<()> {
         &rack.directory(),
     )?);
 
-    cluster.wait_for(&crate::node_shell::online_count_is(4))?;
-    cluster.retry(|| cluster.check_ceph())?;
-    cluster.retry(|| run(cluster, "[ ! -e /run/cias/ceph-setup.json ]"))?;
+    cluster.retry(|| run(cluster, "udevadm settle"))?;
     Ok(())
+}
+
+/// The power fails when the OSD has its id and its volume. Neither may be left over.
+pub(super) fn add_disk_despite_power_cut(cluster: &mut CephCluster) -> Result<()> {
+    run(
+        cluster,
+        &format!(
+            "cias disk add {DISK} --yes >/tmp/add 2>&1 & until [ -e /var/lib/ceph/osd/ceph-3/block ]; do \
+             sleep 2; kill -0 $! || {{ cat /tmp/add; exit 1; }}; done"
+        ),
+    )?;
+    cluster.emulated = None;
+    boot(cluster)?;
+    run(
+        cluster,
+        &format!("cias disk add {DISK} --yes 2>&1 | grep 'is not blank'"),
+    )?;
+    cluster.rack.note(&run(
+        cluster,
+        &format!("cias disk add {DISK} --wipe --yes"),
+    )?);
+    cluster.retry(|| cluster.check_ceph())
 }
 
 pub(super) fn check_osd(cluster: &mut CephCluster) -> Result<()> {
@@ -104,24 +134,32 @@ pub(super) fn check_osd(cluster: &mut CephCluster) -> Result<()> {
 }
 
 pub(super) fn cut_power(cluster: &mut CephCluster) -> Result<()> {
-    restart_after(cluster, || Ok(()))
+    expect_same_osd(cluster, boot)
 }
 
 pub(super) fn reinstall(cluster: &mut CephCluster) -> Result<()> {
     let directory = directory(cluster);
-    restart_after(cluster, || {
-        copy_sparse(&directory.join("system"), &directory.join("SYSTEM.raw"))
+    expect_same_osd(cluster, |cluster| {
+        copy_sparse(&directory.join("system"), &directory.join("SYSTEM.raw"))?;
+        boot(cluster)?;
+        cluster
+            .rack
+            .note(&run(cluster, &format!("cias disk add {DISK} --yes"))?);
+        Ok(())
     })
 }
 
-/// Cuts the server's power for `work`. The same OSD must come back.
-fn restart_after(cluster: &mut CephCluster, work: impl FnOnce() -> Result<()>) -> Result<()> {
+/// Cuts the server's power. After `restart`, the same OSD must come back.
+fn expect_same_osd(
+    cluster: &mut CephCluster,
+    restart: impl FnOnce(&mut CephCluster) -> Result<()>,
+) -> Result<()> {
     let before = cluster.osd_uuids()?;
     cluster.emulated = None;
-    work()?;
     cluster.wait_for(&format!("ceph osd dump | grep '^{OSD} down'"))?;
 
-    boot(cluster)?;
+    restart(cluster)?;
+    cluster.retry(|| cluster.check_ceph())?;
     let after = cluster.osd_uuids()?;
     ensure!(
         after == before,

@@ -31,6 +31,9 @@ pub(super) fn block_writes(cluster: &mut CephCluster) -> Result<()> {
         server.run("systemctl stop ceph-osd.target")?;
     }
     cluster.wait_for_report(REPORT)?;
+    for server in &rack.servers {
+        cluster.retry(|| server.run_expecting("cias status; true", 0, &["ERROR: ", REPORT]))?;
+    }
     let flushes = guests::count_flushes(cluster)?;
     cluster.retry(|| {
         let health = cluster.page_health(0)?;

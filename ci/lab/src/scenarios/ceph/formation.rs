@@ -7,6 +7,7 @@ use std::time::Instant;
 use anyhow::{Result, bail, ensure};
 
 use super::cluster::CephCluster;
+use crate::ceph::CEPH_NETWORK_PREFIX;
 use crate::node_shell::online_count_is;
 
 /// With this file, the stand-in for `pveceph` gives apt a repository that does not answer.
@@ -27,10 +28,32 @@ const PAUSES: [&str; 5] = [
 const PRINT_FSID: &str = "grep fsid /etc/pve/ceph.conf";
 
 pub(super) fn power_on_three(cluster: &mut CephCluster) -> Result<()> {
-    for _ in 0..3 {
+    power_on(cluster, 3)
+}
+
+pub(super) fn power_on_four(cluster: &mut CephCluster) -> Result<()> {
+    power_on(cluster, 4)
+}
+
+fn power_on(cluster: &mut CephCluster, count: usize) -> Result<()> {
+    for _ in 0..count {
         cluster.rack.add_server()?.power_on()?;
     }
-    cluster.wait_for(&online_count_is(3))?;
+    cluster.wait_for(&online_count_is(count))?;
+    Ok(())
+}
+
+/// Monitors, managers and OSDs listen only in Ceph's own network.
+pub(super) fn check_network(cluster: &mut CephCluster) -> Result<()> {
+    cluster.wait_until_healthy()?;
+    for server in &cluster.rack.servers {
+        let sockets = server
+            .run("ss -Hltn '( sport = 3300 or ( sport >= 6789 and sport <= 7568 ) )' | grep .")?;
+        ensure!(
+            sockets.lines().all(|it| it.contains(CEPH_NETWORK_PREFIX)),
+            "a daemon listens in another network:\n{sockets}"
+        );
+    }
     Ok(())
 }
 

@@ -17,15 +17,20 @@ pub(super) fn add_server(cluster: &mut CephCluster) -> Result<()> {
     cluster.rack.slow_ha_manager_down()
 }
 
-/// A node with a monitor and a guest dies: the Master, if that is such a node.
+/// A server with a monitor and a guest: the Master, if that is such a node.
+pub(super) fn find_monitor_node(cluster: &CephCluster) -> Result<usize> {
+    let rack = &cluster.rack;
+    let has_both = "pgrep -x ceph-mon && pgrep -x qemu-io";
+    let candidates = [vec![rack.wait_for_holder_of_vip()?], cluster.running()?].concat();
+    candidates
+        .into_iter()
+        .find(|index| rack.servers[*index].run(has_both).is_ok())
+        .context("no node has a monitor and a guest")
+}
+
 pub(super) fn kill_monitor_node(cluster: &mut CephCluster) -> Result<()> {
     let rack = &cluster.rack;
-    let candidates = [vec![rack.wait_for_holder_of_vip()?], cluster.running()?].concat();
-    let victim = candidates
-        .into_iter()
-        .map(|index| &rack.servers[index])
-        .find(|server| server.run("pgrep -x ceph-mon && pgrep -x qemu-io").is_ok())
-        .context("no node has a monitor and a guest")?;
+    let victim = &rack.servers[find_monitor_node(cluster)?];
     let name = victim.run("hostname")?;
     victim.power_off()?;
     rack.note(&format!("{name} is dead"));
@@ -45,9 +50,13 @@ pub(super) fn remove_dead_node(cluster: &mut CephCluster) -> Result<()> {
     cluster
         .rack
         .note(&cluster.wait_for(&format!("cias remove {name} --yes"))?);
+    check_node_is_gone(cluster, name)
+}
+
+pub(super) fn check_node_is_gone(cluster: &CephCluster, name: &str) -> Result<()> {
     ensure!(
-        cluster.osd_uuids()?.len() == survivors,
-        "the dead node's OSD is still there"
+        cluster.osd_uuids()?.len() == cluster.running()?.len(),
+        "the OSD of {name} is still there"
     );
     for command in ["osd tree", "mon dump", "auth ls"] {
         let answer = cluster.retry(|| cluster.ask_ceph(command))?.to_string();

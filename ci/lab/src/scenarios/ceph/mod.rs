@@ -1,11 +1,14 @@
 //! Sites with Ceph, straight from `init` (docs/dev/testing-ceph.md).
 
+mod by_hand;
 mod cluster;
+mod departures;
 mod emulated;
 mod faults;
 mod formation;
 mod guests;
 mod hardware;
+mod shutdown;
 mod steps;
 mod update;
 
@@ -14,6 +17,7 @@ use anyhow::Result;
 use self::cluster::CephCluster;
 use self::steps::Step;
 use crate::base::ImageVariant;
+use crate::ceph::CephSite;
 use crate::context::{Lab, Scenario};
 use crate::nas::Nas;
 use crate::net::LabNetwork;
@@ -24,12 +28,12 @@ const NAS_ADDRESS: &str = "192.168.1.5";
 
 /// A scenario that takes these steps, beginning with an empty rack.
 macro_rules! scenario {
-    ($name:literal, $description:literal, [$($step:path),+ $(,)?]) => {
+    ($name:literal, $kind:ident, $description:literal, [$($step:path),+ $(,)?]) => {
         Scenario {
             name: $name,
             description: $description,
             image: ImageVariant::Pve9,
-            run: |lab| run(lab, $name, &[$(Step { name: stringify!($step), run: $step }),+]),
+            run: |lab| run(lab, $name, CephSite::$kind, &[$(Step { name: stringify!($step), run: $step }),+]),
         }
     };
 }
@@ -37,6 +41,7 @@ macro_rules! scenario {
 pub(super) const ALL: &[Scenario] = &[
     scenario!(
         "ceph-life",
+        Plain,
         "three servers form a green Ceph site; its guests lose no block through a fourth node, an update, a replacement and a power cut",
         [
             formation::power_on_three,
@@ -57,6 +62,7 @@ pub(super) const ALL: &[Scenario] = &[
     ),
     scenario!(
         "ceph-repairs",
+        Plain,
         "under guests that write, one of three servers is reinstalled and keeps its OSD; a dead disk and a dead server are replaced",
         [
             formation::power_on_three,
@@ -75,6 +81,7 @@ pub(super) const ALL: &[Scenario] = &[
     ),
     scenario!(
         "ceph-faults",
+        Plain,
         "Ceph forms despite an unreachable repository and power cuts within its steps; the firewall admits it, and blocked writes are reported",
         [
             formation::wait_for_repository,
@@ -87,12 +94,46 @@ pub(super) const ALL: &[Scenario] = &[
         ]
     ),
     scenario!(
+        "ceph-departures",
+        WithNetwork,
+        "four servers form Ceph in a network of its own; under guests that write, a disk is removed and added again, a node leaves, and CIAS is removed",
+        [
+            formation::power_on_four,
+            formation::check_network,
+            guests::create,
+            departures::remove_working_disk,
+            departures::add_disk_again,
+            departures::leave,
+            guests::check_when_healthy,
+            departures::remove_cias,
+        ]
+    ),
+    scenario!(
+        "ceph-by-hand",
+        ByHand,
+        "a Ceph that the administrator has made is watched and spared; a shutdown of the site sets noout, and guests wait for a late pool",
+        [
+            formation::power_on_three,
+            by_hand::set_up,
+            by_hand::check_refusals,
+            by_hand::pause,
+            guests::create,
+            faults::enable_firewall,
+            shutdown::power_off_site,
+            shutdown::start_without_pool,
+            shutdown::bring_pool_back,
+            guests::check_when_healthy,
+        ]
+    ),
+    scenario!(
         "ceph-volume",
+        Plain,
         "a fourth server in QEMU gets its OSD from the real ceph-volume, keeps it through a power cut and a reinstallation, and gives it up",
         [
             formation::power_on_three,
             formation::time_formation,
             emulated::install,
+            emulated::add_disk_despite_power_cut,
             emulated::check_osd,
             emulated::cut_power,
             emulated::reinstall,
@@ -101,13 +142,16 @@ pub(super) const ALL: &[Scenario] = &[
     ),
 ];
 
-fn run(lab: &Lab, name: &str, steps: &[Step]) -> Result<()> {
+fn run(lab: &Lab, name: &str, kind: CephSite, steps: &[Step]) -> Result<()> {
     let disks = lab.directory.join(format!("{name}-disks"));
-    let site = ceph::build_disks(lab, &disks, &format!("nfs={NAS_ADDRESS}:/backups"))?;
+    let site = ceph::build_disks(lab, &disks, kind, &format!("nfs={NAS_ADDRESS}:/backups"))?;
 
     let net = LabNetwork::new()?;
     let rack = Rack::with_site(lab, &net, name, disks.clone(), site)?;
     rack.change_lab_address("add", ceph::ROUTER)?;
+    if kind == CephSite::WithNetwork {
+        rack.add_second_switch()?;
+    }
     let _nas = Nas::start(&net, &rack.directory(), "backups", NAS_ADDRESS)?;
     let mut cluster = CephCluster {
         rack,
