@@ -68,15 +68,13 @@ fn check_pool(server: &ZfsServer) -> Result<()> {
             .write_to_disk(POOL_DISKS[0], mib << 20, &garbage)?;
     }
     node.run("zpool scrub -w tank")?;
-    server.wait_for_findings(&["tank has had errors"])?;
+    node.run("zfs create -o refreservation=8800M tank/large")?;
+    // An update has made a new initrd, which has not reached the ESP.
+    node.run("truncate --size +512 /boot/initrd.img-*")?;
+    server.wait_for_findings(&["tank has had errors", "% full", "lacks the current"])?;
 
-    node.run("zpool clear tank && zfs create -o refreservation=8800M tank/large")?;
-    server.wait_for_findings(&["% full"])?;
-
-    let half = disk_path(POOL_DISKS[1]);
-    node.run(&format!(
-        "zfs destroy tank/large && zpool offline tank {half}"
-    ))?;
+    node.run("zpool clear tank && zfs destroy tank/large && proxmox-boot-tool refresh")?;
+    node.run(&format!("zpool offline tank {}", disk_path(POOL_DISKS[1])))?;
     server.wait_for_findings(&["tank is degraded"])
 }
 

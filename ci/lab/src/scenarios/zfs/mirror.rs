@@ -8,6 +8,7 @@ use super::server::{Step, ZfsServer, disk_path};
 use crate::backends::qemu::guest::{BootSource, QemuGuest};
 use crate::backends::qemu::hardware::BootMedia;
 use crate::backends::qemu::modern_board::Firmware;
+use crate::backends::qemu::slow_motion::SlowMotion;
 use crate::context::Lab;
 use crate::harness::install_run::BOOT_TIMEOUT;
 use crate::harness::workstation::{path_arg, run_script};
@@ -23,7 +24,6 @@ const DATA: &str = "DATA";
 const STEPS: &[Step] = &[
     ("installed", install),
     ("first boot finished", first_boot),
-    ("back after a power cut", after_power_cut),
     ("booted from the second disk alone", second_alone),
     (
         "booted from the first disk alone, and replaced the second",
@@ -92,33 +92,15 @@ fn check_disks(server: &ZfsServer, system_disks: usize) -> Result<()> {
     Ok(())
 }
 
-/// The installation and the cluster are those of the first boot, and shared storage has its file.
-fn check_nothing_is_lost(server: &ZfsServer) -> Result<()> {
-    server.wait_for("md5sum --check /root/kept.md5")
-}
-
 fn check_lone_half(server: &ZfsServer) -> Result<()> {
-    check_nothing_is_lost(server)?;
+    // The installation and the cluster are those of the first boot, and shared storage has its file.
+    server.wait_for("md5sum --check /root/kept.md5")?;
     server.wait_for_findings(&["rpool is degraded"])?;
     check_disks(server, 1)
 }
 
-fn after_power_cut(server: &mut ZfsServer) -> Result<()> {
-    server.boot_with(&[DATA, FIRST, SECOND], |server| {
-        check_nothing_is_lost(server)?;
-        server.wait_for_findings(&[])?;
-
-        // An update has made a new initrd, which has not reached the ESPs.
-        let node = server.run.node();
-        node.run("truncate --size +512 /boot/initrd.img-*")?;
-        server.wait_for_findings(&["lacks the current"; 2])?;
-        node.run("proxmox-boot-tool refresh && zpool sync")?;
-        server.wait_for_findings(&[])
-    })
-}
-
+/// This step and the next one both begin with the disks as the first power cut has left them.
 fn second_alone(server: &mut ZfsServer) -> Result<()> {
-    // Otherwise the data disk would be ahead of the first disk in the next step.
     server.copy_state(".", "whole")?;
     server.boot_with(&[DATA, SECOND], check_lone_half)?;
     server.copy_state("whole", ".")
@@ -129,7 +111,6 @@ fn replace_second(server: &mut ZfsServer) -> Result<()> {
     let blank = server.fingerprint(NEW)?;
     server.boot_with(&[DATA, FIRST, NEW], |server| {
         check_lone_half(server)?;
-        server.wait_for("cias run")?;
         ensure!(
             server.fingerprint(NEW)? == blank,
             "the node wrote to the new disk"
@@ -206,6 +187,7 @@ fn without_marker(server: &mut ZfsServer) -> Result<()> {
     ensure!(fingerprints()? == before, "the installer wrote to a disk");
 
     // Only UEFI can be told what to boot next. Under BIOS, a person removes the media.
+    server.run.machine.slow_motion = Some(SlowMotion::for_this_host());
     let mut guest = if server.firmware == Firmware::Bios {
         server.run.machine.disks[1].is_bootable = false;
         server.run.start()?

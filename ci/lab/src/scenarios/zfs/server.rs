@@ -133,18 +133,26 @@ impl ZfsServer {
         self.insert(serials)?;
         self.run.machine.slow_motion = Some(SlowMotion::for_this_host());
         let mut guest = pve9_install::boot_through_boot_check(&self.run)?;
-        asserts::wait_until_done(&self.run, &mut guest)?;
+        guest.wait_until("status done over ssh", BOOT_TIMEOUT * 2, |_| {
+            self.let_node_work()?;
+            Ok(self.run.node().is_done()?.then_some(()))
+        })?;
         work(self)
+    }
+
+    /// Each question takes much of an emulated node's time. This pause keeps the connection open.
+    fn let_node_work(&self) -> Result<()> {
+        self.run.node().try_run("sleep 5").map(drop)
     }
 
     /// Repeats a command until it succeeds.
     pub(super) fn wait_for(&self, command: &str) -> Result<()> {
-        retry(|| self.run.node().run(command).map(drop))
+        self.retry(|| self.run.node().run(command).map(drop))
     }
 
     /// Waits until the doctor's findings about ZFS and ESPs are one for each of these texts.
     pub(super) fn wait_for_findings(&self, wanted: &[&str]) -> Result<()> {
-        retry(|| {
+        self.retry(|| {
             let report = self
                 .run
                 .node()
@@ -177,21 +185,22 @@ impl ZfsServer {
             Ok(())
         })
     }
-}
 
-/// Repeats `check` until it passes, and prints each new reason why it does not.
-fn retry(check: impl Fn() -> Result<()>) -> Result<()> {
-    let mut reason = String::new();
-    let passed = wait::until(BOOT_TIMEOUT, || {
-        let Err(error) = check() else {
-            return Ok(Some(()));
-        };
-        let text = format!("{error:#}");
-        if text != reason {
-            eprintln!("lab: not yet: {text}");
-            reason = text;
-        }
-        Ok(None)
-    })?;
-    passed.ok_or_else(|| wait::DeadlineMissed(reason).into())
+    /// Repeats `check` until it passes, and prints each new reason why it does not.
+    fn retry(&self, check: impl Fn() -> Result<()>) -> Result<()> {
+        let mut reason = String::new();
+        let passed = wait::until(BOOT_TIMEOUT, || {
+            let Err(error) = check() else {
+                return Ok(Some(()));
+            };
+            let text = format!("{error:#}");
+            if text != reason {
+                eprintln!("lab: not yet: {text}");
+                reason = text;
+            }
+            self.let_node_work()?;
+            Ok(None)
+        })?;
+        passed.ok_or_else(|| wait::DeadlineMissed(reason).into())
+    }
 }
