@@ -44,7 +44,8 @@ pub(super) fn install(cluster: &mut CephCluster) -> Result<()> {
     fs::create_dir(&directory)?;
     let base = pve9::base_system(&cluster.rack.lab.base_options)?;
     cluster.rack.authorize_site_key()?;
-    cluster.run("mkdir -p /tmp/pve && cp -rP /etc/pve/* /etc/pve/.{members,vmlist} /tmp/pve && tar -cf /tmp/pve.tar -C /tmp pve")?;
+    // A file may vanish while it is copied.
+    cluster.wait_for("mkdir -p /tmp/pve && cp -rP /etc/pve/* /etc/pve/.{members,vmlist} /tmp/pve && tar -cf /tmp/pve.tar -C /tmp pve")?;
     let archive = cluster.rack.servers[0].path("/tmp/pve.tar");
     fs::copy(
         archive.context("the server is off")?,
