@@ -34,6 +34,13 @@ impl SlowMotion {
         }
     }
 
+    /// The rate for a node with `MooseFS` above a ZFS root, whose timers take even more.
+    pub(crate) fn for_zfs_root() -> Self {
+        Self {
+            second: wait::scaled(BASE_SECOND * 2),
+        }
+    }
+
     /// How much time has passed for the server within the `real` one.
     pub(crate) fn to_server_time(self, real: Duration) -> Duration {
         real.div_f64(self.second.as_secs_f64())

@@ -187,7 +187,7 @@ fn without_marker(server: &mut ZfsServer) -> Result<()> {
     ensure!(fingerprints()? == before, "the installer wrote to a disk");
 
     // Only UEFI can be told what to boot next. Under BIOS, a person removes the media.
-    server.run.machine.slow_motion = Some(SlowMotion::for_this_host());
+    server.run.machine.slow_motion = Some(SlowMotion::for_zfs_root());
     let mut guest = if server.firmware == Firmware::Bios {
         server.run.machine.disks[1].is_bootable = false;
         server.run.start()?

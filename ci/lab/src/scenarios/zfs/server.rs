@@ -131,7 +131,7 @@ impl ZfsServer {
         work: impl FnOnce(&Self) -> Result<()>,
     ) -> Result<()> {
         self.insert(serials)?;
-        self.run.machine.slow_motion = Some(SlowMotion::for_this_host());
+        self.run.machine.slow_motion = Some(SlowMotion::for_zfs_root());
         let mut guest = pve9_install::boot_through_boot_check(&self.run)?;
         guest.wait_until("status done over ssh", BOOT_TIMEOUT * 2, |_| {
             self.let_node_work()?;
