@@ -138,7 +138,7 @@ fn follow_guide(server: &ZfsServer) -> Result<()> {
         "proxmox-boot-tool init",
         "cias doctor",
     ] {
-        // A cluster of one node always has other findings.
+        // The doctor may report that this site has no mail relay.
         let step = guide
             .step(part)?
             .replacing("cias doctor", "cias doctor || [ $? = 1 ]");
