@@ -1,6 +1,6 @@
 #!/bin/sh
 # Proxmox VE 9: makes this node's disks in hooks/disks a ZFS pool, and adds it as a storage.
-# Tested only against stand-ins, never with real ZFS.
+# Tested with real ZFS on one node, below stand-ins for pvesh and pvesm.
 set -eux
 pool=tank
 
