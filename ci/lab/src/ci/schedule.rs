@@ -137,7 +137,7 @@ pub(super) fn simulate(
 mod tests {
     use super::JobSize::{Containers, OneProcessor, WholeMachine};
     use super::*;
-    use crate::ci::list::{all_jobs, job};
+    use crate::ci::list::{RELEASE_JOBS, all_jobs, job};
     use crate::ci::results::tests::result_on_day;
 
     #[test]
@@ -164,8 +164,15 @@ mod tests {
         }
     }
 
-    fn budget_order(history: &JobHistory, seed: &str) -> Vec<CiJob> {
+    /// The jobs among which a run with a budget chooses.
+    fn routine_jobs() -> Vec<CiJob> {
         let mut jobs = all_jobs();
+        jobs.retain(|job| !RELEASE_JOBS.contains(&job.name.as_str()));
+        jobs
+    }
+
+    fn budget_order(history: &JobHistory, seed: &str) -> Vec<CiJob> {
+        let mut jobs = routine_jobs();
         sort_for_budget(&mut jobs, history, seed);
         jobs
     }
@@ -211,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn successive_runs_keep_the_budget_and_reach_every_job() {
+    fn successive_runs_keep_the_budget_and_reach_every_routine_job() {
         let budget = Duration::from_mins(55);
         let mut history = JobHistory::default();
         for day in 0..20 {
@@ -221,7 +228,7 @@ mod tests {
                 history.add(result_on_day(&name, JobOutcome::Passed, day));
             }
         }
-        for job in all_jobs() {
+        for job in routine_jobs() {
             assert!(history.last_result(&job.name).is_some(), "{}", job.name);
         }
     }
