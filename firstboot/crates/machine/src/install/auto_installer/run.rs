@@ -34,17 +34,25 @@ pub(super) fn run_installer(root: &Sysroot, answer: &str, show_line: &dyn Fn(&st
         .spawn()
         .with_context(|| format!("starting {STOCK_INSTALLER}"))?;
 
-    let mut last_error = None;
+    let mut last_error: Option<String> = None;
+    let mut is_in_error = false;
     if let Some(messages) = child.stderr.take() {
         // A read error ends the loop like the end of the output.
         for line in BufReader::new(messages).split(b'\n').map_while(Result::ok) {
             let line = String::from_utf8_lossy(&line);
             log::debug!("{line}");
+            // The installer lists the causes of some errors on the following lines.
+            is_in_error &= line.starts_with("- ");
             if let Some(progress) = parse_progress(&line) {
                 show_line(&progress);
             } else if let Some(error) = line.strip_prefix("ERROR: ") {
                 show_line(error);
                 last_error = Some(error.to_owned());
+                is_in_error = true;
+            } else if is_in_error && let Some(error) = &mut last_error {
+                show_line(&line);
+                error.push(' ');
+                error.push_str(&line);
             }
         }
     }
@@ -63,4 +71,24 @@ fn parse_progress(line: &str) -> Option<String> {
     let (percent, text) = line.strip_prefix("INFO: progress ")?.split_once(" % - ")?;
     let (whole_percent, _) = percent.trim().split_once('.')?;
     Some(format!("{whole_percent:>3}% {text}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use cias_host::testing::{Tree, assert_fails};
+
+    use super::*;
+
+    #[test]
+    fn an_error_keeps_the_causes_that_are_listed_below_it() {
+        // The shell stands in for the installer, and runs the answer as its script.
+        let tree = Tree::from_text(&format!("/run/\n{STOCK_INSTALLER} -> /bin/sh\n"));
+        let script = "echo 'ERROR: bootloader setup errors:\n\
+                      - unable to update boot loader config\n\n- no cause' >&2; exit 1";
+        assert_fails(
+            run_installer(&tree.root(), script, &|_| ()),
+            ErrorClass::Failed,
+            "errors: - unable to update boot loader config (exit status: 1)",
+        );
+    }
 }
