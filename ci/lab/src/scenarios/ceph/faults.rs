@@ -1,9 +1,12 @@
 //! What stops Ceph while all nodes run.
 
+use std::time::Duration;
+
 use anyhow::{Result, ensure};
 
 use super::cluster::CephCluster;
 use super::guests;
+use crate::wait;
 
 pub(super) fn enable_firewall(cluster: &mut CephCluster) -> Result<()> {
     cluster.run(r"printf '[OPTIONS]\nenable: 1\n' >>/etc/pve/firewall/cluster.fw")?;
@@ -20,6 +23,23 @@ pub(super) fn enable_firewall(cluster: &mut CephCluster) -> Result<()> {
 
     cluster.run("timeout 60 rados --pool guests put probe /etc/hostname")?;
     guests::wait_for_flushes(cluster)
+}
+
+/// Ceph works, but one node's commands get no answer from it.
+pub(super) fn cut_off_one_node(cluster: &mut CephCluster) -> Result<()> {
+    const RULE: &str = "OUTPUT -p tcp -m multiport --dports 3300,6789 --syn -j DROP";
+    const REPORT: &str = "gets no answer from Ceph";
+
+    let rack = &cluster.rack;
+    let server = &rack.servers[(rack.wait_for_holder_of_vip()? + 1) % 3];
+    server.run(&format!("iptables -I {RULE}"))?;
+    cluster.retry(|| server.run(&format!("cias status | grep '{REPORT}'")))?;
+    let mailed = wait::until(Duration::from_mins(9), || {
+        Ok((rack.count_mails(&[REPORT]) > 0).then_some(()))
+    })?;
+    ensure!(mailed.is_some(), "no mail says \"{REPORT}\"");
+    server.run(&format!("iptables -D {RULE}"))?;
+    Ok(())
 }
 
 /// Two of three OSDs stop, of which Ceph itself only warns.

@@ -91,6 +91,8 @@ pub(super) const ALL: &[Scenario] = &[
             faults::enable_firewall,
             faults::block_writes,
             guests::check_when_healthy,
+            faults::cut_off_one_node,
+            guests::check_when_healthy,
         ]
     ),
     scenario!(

@@ -11,15 +11,18 @@ use cias_host::system::{Sysroot, System};
 use cias_host::wait::Wait;
 use cias_platform::ceph::{self, CephDaemons, CephStatus, OsdMap};
 use cias_platform::cluster::members::Members;
-use cias_status_page::promises::{Problem, Promise, PromiseState};
+use cias_status_page::promises::{HealthReading, Problem, Promise, PromiseState};
 use cias_status_page::readings::Reading;
 
-use super::{Check, Outcome, ProbedNode, pending, warning};
-use crate::ceph::health::{CephView, NodePresence, write_problem};
+use super::{Check, Outcome, ProbedNode, Scope, pending, warning};
+use crate::ceph::health::{ACCESS_PROBE, CephView, NodePresence, write_problem};
 use crate::ceph::noout;
 use crate::cluster::peers;
+use crate::status::health::alerts::record::RecordFiles;
 
 pub(super) const CEPH_PROBE: &str = "ceph";
+
+pub(super) const CUT_OFF_PROBE: &str = "ceph-cut-off";
 
 /// After this time, the probe that asks counts as hanging.
 const RESULT_LIFETIME: Duration = Duration::from_secs(90);
@@ -175,6 +178,41 @@ pub(super) fn check_writes(system: &System, node: &ProbedNode) -> Result<Outcome
         Ok(status) => Some(Vec::from_iter(write_problem(&status))),
         Err(_) => Some(vec![no_answer(Promise::Writes).with_command("ceph status")]),
     })
+}
+
+/// Whether Ceph answers the Master, but not this node. [`check_writes`] raises no alert, because it
+/// mostly sees what the Master reports.
+#[derive(Default)]
+pub(super) struct CutOffFromCeph(RecordFiles);
+
+impl Check for CutOffFromCeph {
+    fn run(&mut self, system: &System, node: &ProbedNode) -> Result<Outcome> {
+        let reading = Reading::<HealthReading>::read_last(&system.root);
+        let mut results = reading.into_iter().flat_map(|it| it.value.results);
+        let Some(access) = results.find(|it| it.probe == ACCESS_PROBE) else {
+            return Ok(None);
+        };
+        let has_no_answer = access
+            .problems
+            .iter()
+            .any(|it| it.state == PromiseState::Unknown && it.caused_by.is_none());
+        if !has_no_answer
+            || self
+                .0
+                .read(&system.root, Scope::Site)?
+                .contains_key(CEPH_PROBE)
+        {
+            return Ok(Some(Vec::new()));
+        }
+
+        let message = format!(
+            "{} gets no answer from Ceph, so its guests may stand still; check its network and its firewall",
+            node.identity.name
+        );
+        Ok(Some(vec![
+            warning(CUT_OFF_PROBE, message).with_command("ceph status"),
+        ]))
+    }
 }
 
 fn read_nodes(root: &Sysroot) -> Result<BTreeMap<String, NodePresence>> {

@@ -86,6 +86,8 @@ pub(crate) static PROBES: &[Probe] = &[
     Probe::new(Cluster, ceph::CEPH_PROBE, 15, stateful::<ceph::CephHealth>).of_site().confirmed_after(45),
     Probe::new(Writes, "ceph-writes", 5, || Box::new(ceph::CephShare(Writes))).of_site().confirmed_after(45),
     Probe::new(Writes, crate::ceph::health::ACCESS_PROBE, 20, || Box::new(ceph::check_writes)).on_other_nodes().confirmed_after(45),
+    // By then, the Master has reported a Ceph that answers nobody.
+    Probe::new(Writes, ceph::CUT_OFF_PROBE, 5, stateful::<ceph::CutOffFromCeph>).confirmed_after(420),
     Probe::new(Disks, "ceph-disks", 5, || Box::new(ceph::CephShare(Disks))).of_site().confirmed_after(45),
     Probe::new(Space, "ceph-space", 5, || Box::new(ceph::CephShare(Space))).of_site(),
     Probe::new(Redundancy, "ceph-redundancy", 5, || Box::new(ceph::CephShare(Redundancy))).of_site().confirmed_after(45),
