@@ -17,6 +17,8 @@ use cias_status_page::readings::Reading;
 
 use super::health::{ACCESS_PROBE, WRITES_PROBLEM};
 use crate::cluster::peers;
+use crate::notify::event::EventKind;
+use crate::notify::{self, Event};
 use crate::state::journal;
 
 /// The guests that CIAS has disabled, which is the only way out of ha-manager's state `error`.
@@ -24,6 +26,10 @@ const RESTART_RECORD: &str = "/var/lib/cias/ceph-restarts.json";
 
 /// ha-manager's last attempt may end this long after Ceph's return.
 const AFTERMATH: Duration = Duration::from_mins(2);
+
+/// A restart takes seconds. If it is held up for longer than this, the administrator may have seen
+/// the disabled guest, and count on it staying down.
+const RESTART_DEADLINE: Duration = Duration::from_mins(5);
 
 #[derive(Default)]
 pub(crate) struct HaRestarter {
@@ -52,11 +58,9 @@ impl HaRestarter {
                 .all(|(_, it)| ![WRITES_PROBLEM, ACCESS_PROBE].contains(&it.name()))
         });
         let runner = programs::quiet_runner();
-        self.update(
-            &System::new(root.clone(), &runner),
-            !is_writable,
-            clock::monotonic(),
-        )
+        let system = System::new(root.clone(), &runner);
+        abandon_overdue_restarts(root, |ids| report_abandoned(&system, ids))?;
+        self.update(&system, !is_writable, clock::monotonic())
     }
 
     fn update(&mut self, system: &System, is_blocked: bool, now: Duration) -> Result<()> {
@@ -112,6 +116,51 @@ impl HaRestarter {
     }
 }
 
+/// Forgets the restarts that have missed their deadline, once `report` has the guests that stay disabled.
+fn abandon_overdue_restarts(
+    root: &Sysroot,
+    report: impl FnOnce(&[u32]) -> Result<()>,
+) -> Result<()> {
+    let begun: BTreeSet<u32> = root.try_read_json(RESTART_RECORD)?.unwrap_or_default();
+    if begun.is_empty() {
+        return Ok(());
+    }
+    let record = root.path(RESTART_RECORD);
+    let age = std::fs::metadata(&record)?.modified()?.elapsed();
+    if age.unwrap_or_else(|ahead| ahead.duration()) < RESTART_DEADLINE {
+        return Ok(());
+    }
+
+    let mut disabled = Vec::new();
+    for id in begun {
+        if ha::is_disabled(root, id)? {
+            disabled.push(id);
+        }
+    }
+    if !disabled.is_empty() {
+        report(&disabled)?;
+    }
+    files::write(&record, "[]", 0o644)
+}
+
+fn report_abandoned(system: &System, ids: &[u32]) -> Result<()> {
+    let site = cias_site::installed::load(&system.root)?;
+    let lines: Vec<String> = ids
+        .iter()
+        .map(|id| format!("CIAS has disabled the guest {id} to clear its error in ha-manager."))
+        .collect();
+    let event = Event::report(
+        EventKind::GuestsMoved,
+        &site,
+        &notify::local_node(&system.root),
+        "guests stay down, because their restart after Ceph's outage was interrupted",
+        "`ha-manager set ID --state started` starts a guest",
+        &lines,
+    );
+    notify::send_event(system, &site, event);
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
     use cias_host::testing::Tree;
@@ -121,6 +170,31 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn a_restart_that_was_interrupted_long_ago_is_reported_instead_of_finished() {
+        let tree = Tree::from_text("/etc/pve/local -> nodes/a\n");
+        let root = tree.root();
+        let resources = "vm: 101\n\tstate disabled\n\nvm: 102\n";
+        put(&root.path("/etc/pve/ha/resources.cfg"), resources);
+        let record = root.path(RESTART_RECORD);
+        put(&record, "[101,102]");
+
+        for (minutes, wanted, left) in [(4, vec![], "[101,102]"), (6, vec![101], "[]")] {
+            let begun_at = clock::from_unix(clock::unix_now() - minutes * 60);
+            let file = std::fs::File::open(&record).unwrap();
+            file.set_modified(begun_at).unwrap();
+
+            let mut reported = Vec::new();
+            abandon_overdue_restarts(&root, |ids| {
+                reported = ids.to_vec();
+                Ok(())
+            })
+            .unwrap();
+            assert_eq!(reported, wanted);
+            assert_eq!(std::fs::read_to_string(&record).unwrap(), left);
+        }
+    }
 
     #[test]
     fn only_a_wanted_guest_that_has_failed_for_lack_of_ceph_is_restarted() {

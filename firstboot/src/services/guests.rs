@@ -41,6 +41,9 @@ const MAX_START_ATTEMPTS: u32 = 7;
 /// worth a try.
 const CEPH_START_TIME: Duration = Duration::from_mins(10);
 
+/// Exists if the last attempt has left guests waiting for Ceph.
+pub(crate) const CEPH_WAIT_MARKER: &str = "/run/cias/guests-wait-for-ceph";
+
 /// The name of the last step, which is repeated for some time if a guest does not start.
 pub(crate) const START_GUESTS_STEP: &str = "start the guests that do not run yet";
 
@@ -347,6 +350,7 @@ impl Step for StartRemainingGuests {
 
     fn apply(&self, system: &System) -> Result<Vec<String>> {
         let root = &system.root;
+        files::remove(&root.path(CEPH_WAIT_MARKER))?;
         // Without `/etc/pve` no guest is visible.
         pmxcfs::require_mounted(root)?;
 
@@ -360,6 +364,7 @@ impl Step for StartRemainingGuests {
                 )));
             }
             if let Some(trouble) = attempt.ceph_trouble {
+                files::write(&root.path(CEPH_WAIT_MARKER), "", 0o644)?;
                 return Err(ErrorClass::TryLater.error(format!(
                     "guests wait for their pool in Ceph ({trouble}): `ceph status` shows more"
                 )));

@@ -21,6 +21,7 @@ use crate::cluster::enrol::returning::REJOIN_INVITATION;
 use crate::master::ActionOutcome;
 use crate::master::elector::view::ElectorView;
 use crate::notify::event::FOREIGN_VRRP_REMEDY;
+use crate::services::guests::CEPH_WAIT_MARKER;
 use crate::state::agent::{SavedOffer, StopReason};
 use crate::state::runtime::RUN_SUCCESS_PREFIX;
 use crate::state::{engine, journal, pause, role};
@@ -405,6 +406,10 @@ impl Agent<'_> {
 
     /// Schedules a retry, unless this server has stopped, and returns the delay.
     fn schedule_retry(&mut self, reason: &str) -> Duration {
+        // Guests must not stay down for a long pause once their pool is back.
+        if self.root.exists(CEPH_WAIT_MARKER) {
+            self.backoff = Backoff::default();
+        }
         let delay = self.backoff.next_delay(reason);
         self.retry_at = if self.is_stopped() {
             None

@@ -433,6 +433,7 @@ fn a_guest_waits_for_its_pool_without_a_limit_and_holds_up_no_other() {
             );
         }
         assert_eq!(node.running_guests(), [100]);
+        assert!(node.tree.root().exists(CEPH_WAIT_MARKER));
     };
     assert_waits(&node.programs().fails("ceph", 1, "timed out"));
 
@@ -445,5 +446,6 @@ fn a_guest_waits_for_its_pool_without_a_limit_and_holds_up_no_other() {
     // The trouble that is left is another pool's.
     node.broken.lock().unwrap().clear();
     assert!(node.run_with(&troubled).2.is_none());
+    assert!(!node.tree.root().exists(CEPH_WAIT_MARKER));
     assert_eq!(node.running_guests(), [100, 101]);
 }
