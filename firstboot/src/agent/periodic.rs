@@ -26,6 +26,7 @@ use super::gateway_restart::{CRASH_CHECK_INTERVAL, GatewayRestarter};
 use super::ha_reset;
 use crate::ceph::ha_guests::HaRestarter;
 use crate::ceph::noout::{self, NooutKeeper};
+use crate::ceph::removal::cancel_drain_after_maintenance;
 use crate::ceph::setup::{self, CephSetup};
 use crate::cluster::networks::{migration, moosefs_routes};
 use crate::cluster::{last_cluster, peers, qdevice, root_keys};
@@ -171,6 +172,7 @@ pub(crate) fn start(root: &Sysroot) {
         spawn_periodic(root, HA_CHECK_INTERVAL, move |root| {
             restarter.borrow_mut().check(root)
         });
+        spawn_periodic(root, noout::CHECK_INTERVAL, cancel_drain_after_maintenance);
         let keeper = RefCell::new(NooutKeeper::default());
         spawn_periodic(root, noout::CHECK_INTERVAL, move |root| {
             keeper.borrow_mut().check(root)

@@ -7,9 +7,14 @@ use std::time::Duration;
 use anyhow::Result;
 use cias_host::files;
 use cias_host::outcome::ErrorClass;
-use cias_host::system::System;
+use cias_host::system::{Sysroot, System};
 use cias_host::wait::Wait;
 use cias_platform::ceph::{self, CephDaemons, CephStatus, Osd, OsdChange, OsdId, OsdMap};
+use cias_platform::cluster::liveness;
+use cias_platform::programs;
+
+use crate::cluster::peers;
+use crate::state::journal;
 
 /// The UUIDs of this node's OSDs that an unfinished `cias leave` has marked out.
 const DRAIN_RECORD: &str = "/var/lib/cias/ceph-draining.json";
@@ -118,9 +123,11 @@ impl OsdRemoval {
         }
 
         let ids: Vec<OsdId> = running.iter().map(|osd| osd.id).collect();
+        // Another node may have begun a removal while this plan awaited its confirmation.
+        Self::plan(system, &ids)?;
         ceph::change_osds(system, OsdChange::MarkOut, &ids)?;
         for osd in running {
-            wait_until_empty(system, osd.id)?;
+            wait_until_empty(system, osd)?;
             destroy(system, osd)?;
         }
         Ok(())
@@ -189,7 +196,9 @@ fn changed_since_plan(osd: &Osd) -> anyhow::Error {
 }
 
 /// Has no time limit, and outlasts a change of manager, during which Ceph does not answer.
-fn wait_until_empty(system: &System, id: OsdId) -> Result<()> {
+/// Fails once somebody has marked the OSD in again.
+fn wait_until_empty(system: &System, osd: &Osd) -> Result<()> {
+    let id = osd.id;
     let mut last_reason = String::new();
     let mut logged_at = system.runner.now();
     loop {
@@ -199,6 +208,9 @@ fn wait_until_empty(system: &System, id: OsdId) -> Result<()> {
             Err(error) if ErrorClass::of(&error) == ErrorClass::Interrupted => return Err(error),
             Err(error) => format!("{error:#}"),
         };
+        if read_again(system, osd).is_ok_and(|now| now.is_none_or(|it| it.is_in())) {
+            return Err(changed_since_plan(osd));
+        }
 
         let now = system.runner.now();
         if reason != last_reason {
@@ -351,4 +363,46 @@ pub(crate) fn cancel_drain(system: &System) -> Result<()> {
     let ids = OsdMap::read(system)?.ids_where(|osd| uuids.contains(&osd.uuid));
     ceph::change_osds(system, OsdChange::MarkIn, &ids)?;
     files::remove(&root.path(DRAIN_RECORD))
+}
+
+/// Cancels the drain if another node has ended this one's maintenance.
+pub(crate) fn cancel_drain_after_maintenance(root: &Sysroot) -> Result<()> {
+    if !root.try_exists(DRAIN_RECORD)? || !liveness::is_writable(root) {
+        return Ok(());
+    }
+    let name = journal::read_identity(root)?.name;
+    if peers::find(root, &name)?.in_maintenance {
+        return Ok(());
+    }
+    cancel_drain(&System::new(root.clone(), &programs::runner()))
+}
+
+#[cfg(test)]
+mod tests {
+    use cias_host::testing::Tree;
+    use cias_platform::programs::Pve9Fake;
+
+    use super::*;
+
+    #[test]
+    fn a_drain_ends_when_the_osd_is_marked_in_again_or_replaced() {
+        let row = |uuid: &str, is_in: u8| {
+            format!(r#"{{"osd":1,"uuid":"{uuid}","up":1,"in":{is_in},"up_from":1,"state":[]}}"#)
+        };
+        let tree = Tree::from_text("/etc/pve/ceph.conf = [mon.a]\n");
+        let planned: Osd = serde_json::from_str(&row("old", 1)).unwrap();
+
+        for now in [row("old", 1), row("new", 0)] {
+            let map = format!(r#"{{"epoch":1,"pools":[],"osds":[{now}]}}"#);
+            let fake = Pve9Fake::default()
+                .prints("ceph --conf /etc/pve/ceph.conf osd dump", &map)
+                .fails(
+                    "ceph",
+                    16,
+                    "Error EBUSY: OSD(s) 1 have 33 pgs currently mapped to them.",
+                );
+            let error = wait_until_empty(&fake.on(tree.root()), &planned).unwrap_err();
+            assert!(error.to_string().contains("osd.1 has changed"), "{error}");
+        }
+    }
 }
