@@ -150,7 +150,11 @@ pub(in crate::ceph) fn settle_disk(
     let path = disk.path.display();
     let inventory = OsdInventory::read(system)?;
     let osds = inventory.osds_on(disk);
-    let has_unknown_osd = osds.is_empty() && inventory.volumes_on(disk).any(OsdVolume::names_osd);
+    let names_osd = inventory.volumes_on(disk).any(OsdVolume::names_osd)
+        || disk
+            .signatures()
+            .any(|it| it.kind == SignatureKind::Bluestore);
+    let has_unknown_osd = osds.is_empty() && names_osd;
 
     let task = decide(entry, planned, &osds, has_unknown_osd);
     match &task {
