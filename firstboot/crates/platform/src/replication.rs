@@ -13,10 +13,19 @@ pub(crate) const REPLICATION_CFG: &str = "/etc/pve/replication.cfg";
 
 /// Whether a job in `files` replicates the guest `id`.
 pub fn has_job(files: &PmxcfsSnapshot, id: u32) -> bool {
-    files.0.get("replication.cfg").is_some_and(|file| {
-        let jobs = parse_storage_cfg(&file.text);
-        jobs.keys().any(|job| job.starts_with(&format!("{id}-")))
-    })
+    let file = files.0.get("replication.cfg");
+    file.is_some_and(|file| first_job(&file.text, id).is_some())
+}
+
+/// The id of a job that replicates the guest `id`.
+pub fn job_of_guest(root: &Sysroot, id: u32) -> Result<Option<String>> {
+    let text = files::read_editable(&root.path(REPLICATION_CFG))?;
+    Ok(text.and_then(|text| first_job(&text, id)))
+}
+
+fn first_job(config: &str, guest: u32) -> Option<String> {
+    let mut jobs = parse_storage_cfg(config).into_keys();
+    jobs.find(|job| job.starts_with(&format!("{guest}-")))
 }
 
 /// The ids, such as `101-0`, of the jobs that replicate from or to `node`, even disabled ones.

@@ -7,7 +7,7 @@ use cias_guests::{Guest, GuestState, Inventory, TargetNode};
 use cias_host::system::Sysroot;
 use cias_platform::guests::config::{self, DiskSharing, GuestConfig};
 use cias_platform::guests::{GuestKind, host};
-use cias_platform::pmxcfs;
+use cias_platform::{pmxcfs, replication};
 
 use super::moves::{self, MoveRecord};
 use super::{absence, archive};
@@ -230,6 +230,14 @@ pub(crate) fn look_up_archive(root: &Sysroot, guest: &mut Guest) {
         && disk_sharing != DiskSharing::Shared
         && let Some(path) = archive::newest(root, kind, id, guest.is_gateway.then_some(id))
     {
-        guest.archive = Ok(path);
+        // A replication job could also replace its replica with the restored disk.
+        guest.archive = match replication::job_of_guest(root, id) {
+            Ok(None) => Ok(path),
+            Ok(Some(job)) => Err(format!(
+                "its replica may be newer than its backup: move its configuration to a node with a \
+                 replica, or allow a restore with `pvesr delete {job} --force`"
+            )),
+            Err(error) => Err(format!("it may have a newer replica: {error:#}")),
+        };
     }
 }

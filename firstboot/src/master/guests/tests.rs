@@ -51,6 +51,32 @@ fn only_the_disks_in_use_say_where_a_guest_can_run() {
 }
 
 #[test]
+fn a_guest_with_a_replica_is_not_restored_from_an_archive() {
+    let tree = cluster("scsi0: local:101/a.raw");
+    let root = tree.root();
+    put(
+        &root,
+        "/mnt/mfs/a/dump/vzdump-qemu-101-2026_01_01-02_00_01.vma",
+        "x",
+    );
+    let archive_with_job = |job: &str| {
+        put(
+            &root,
+            "/etc/pve/replication.cfg",
+            &format!("local: {job}\n\ttarget b\n"),
+        );
+        let config = GuestConfig::read(&root, &config::vm_config_file("a", 101)).unwrap();
+        let mut guest = Guest::new(config, "a", GuestState::Down);
+        inventory::look_up_archive(&root, &mut guest);
+        guest.archive
+    };
+
+    archive_with_job("1010-0").unwrap();
+    let refusal = archive_with_job("101-0").unwrap_err();
+    assert!(refusal.contains("pvesr delete 101-0"), "{refusal}");
+}
+
+#[test]
 fn the_newest_finished_archive_is_taken_also_if_it_is_compressed() {
     let path = |end: &str| format!("/mnt/mfs/a/dump/vzdump-qemu-{end}");
     let names = [

@@ -15,6 +15,7 @@ use cias_guests::{Guest, GuestState, Intent, Inventory};
 use cias_host::system::Sysroot;
 use cias_platform::cluster::conf;
 use cias_platform::guests::config::{self, DiskSharing, GuestConfig};
+use cias_platform::replication;
 use cias_site::Site;
 
 pub(crate) use self::fate::{Fate, GuestOutlook, Obstacle, ObstacleKind, name_guests};
@@ -95,7 +96,7 @@ impl<'a> Forecast<'a> {
                 || running.contains(&guest.config)
                 || self.restarter.keeps_running(guest.config.id);
             let fate = if is_to_run {
-                self.restarter.fate_by_settings(&guest)?
+                self.fate_by_settings(&guest)?
             } else {
                 Fate::Off
             };
@@ -121,6 +122,21 @@ impl<'a> Forecast<'a> {
             }
         }
         Ok(outlooks)
+    }
+
+    fn fate_by_settings(&self, guest: &Guest) -> Result<Fate> {
+        let id = guest.config.id;
+        let fate = self.restarter.fate_by_settings(guest)?;
+        if matches!(fate, Fate::NeedsRestore(_))
+            && replication::job_of_guest(self.root, id)?.is_some()
+        {
+            return Ok(Fate::StaysDown(Obstacle::new(
+                ObstacleKind::Setting,
+                "it has a replica, which only ha-manager starts",
+                format!("make it an HA resource with `ha-manager add {id}`"),
+            )));
+        }
+        Ok(fate)
     }
 
     /// The fates of those `guests` of the node `lost` that the other nodes may be unable to run.
