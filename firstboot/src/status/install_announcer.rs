@@ -98,6 +98,9 @@ impl InstallAnnouncer {
     pub fn update(&self, progress: InstallProgress) {
         let mut setup = self.setup.lock().unwrap_or_else(PoisonError::into_inner);
         match progress {
+            InstallProgress::Chosen(disks) => {
+                setup.reason = Some(format!("about to erase {disks}"))
+            }
             InstallProgress::Installing(line) => {
                 *setup = InstallStep::RunInstaller.as_setup();
                 setup.reason = Some(line.to_owned());

@@ -538,6 +538,9 @@ fn a_server_is_shown_during_its_installation_and_after_its_first_boot() {
             "installing"
         );
 
+        announcer.update(InstallProgress::Chosen("/dev/sda and /dev/sdb"));
+        let warning = "about to erase /dev/sda and /dev/sdb";
+        assert_eq!(wait_for_setup("/reason", warning), "installing");
         announcer.update(InstallProgress::Installing("40% extracting"));
         assert_eq!(wait_for_setup("/reason", "40% extracting"), "installing");
         announcer.update(InstallProgress::Failed(&anyhow::anyhow!("no disk")));

@@ -36,6 +36,8 @@ const FRONT_END_PREFIX: &str = "cias: ";
 /// How far an installation has got, once its disk is prepared.
 #[derive(Clone, Copy, Debug)]
 pub enum InstallProgress<'a> {
+    /// The paths of the system disks, which are still untouched.
+    Chosen(&'a str),
     /// Proxmox's installer runs, and has last said this.
     Installing(&'a str),
     /// The server is about to reboot or power off.

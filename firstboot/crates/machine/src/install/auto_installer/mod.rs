@@ -79,7 +79,7 @@ pub(super) fn install(
     }
 
     let source = DiskSource::of_this_server(system.runner).with_root(root);
-    let server = match prepare(system, &source, console, &kernel_args) {
+    let server = match prepare(system, &source, console, &kernel_args, report) {
         Ok(server) => server,
         Err(error) => {
             return start_installed_system(system, &source, console, &kernel_args, error);
@@ -115,6 +115,7 @@ fn prepare(
     source: &DiskSource,
     console: &mut Console,
     kernel_args: &KernelArgs,
+    report: &dyn Fn(InstallProgress),
 ) -> Result<PreparedServer> {
     let root = &system.root;
     let options = PreinstallOptions {
@@ -148,6 +149,9 @@ fn prepare(
         environment.can_pin_nic_names(),
     )?;
 
+    report(InstallProgress::Chosen(&preinstall::join_paths(
+        &decision.disks,
+    )));
     unattended::verify_media(&media_root(root), &payload, console)?;
     let lock =
         preinstall::clear_after_countdown(system, source, &facts, console, &decision, &options)?;

@@ -384,21 +384,19 @@ pub fn choose_system_disk(inventory: &DiskInventory, filter: &DiskFilter) -> Dis
 
 /// Is there a fit disk that the site names by its own serial number or world wide name, and that is
 /// no member of an array or volume group? Then a late disk is neither the one that was meant nor at
-/// risk. A mirror needs two such disks.
+/// risk.
 pub(crate) fn has_named_standalone_disk(
     disks: &[Disk],
     filter: &DiskFilter,
     rules: DiskRules,
 ) -> bool {
-    let needed = if rules.filesystem.is_mirror() { 2 } else { 1 };
-    let named = disks.iter().filter(|disk| {
+    disks.iter().any(|disk| {
         is_named_by_id(disk, filter)
             && unusable_reason(disk, disks, rules)
                 .or_else(|| filter_mismatch(disk, disks, filter))
                 .is_none()
             && !disk.signatures().any(Signature::is_member)
-    });
-    named.count() >= needed
+    })
 }
 
 /// Why a disk, or a partition of it, can't be read.

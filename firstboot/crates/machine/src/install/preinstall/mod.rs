@@ -175,8 +175,10 @@ fn decide_locked(
 
     let filter = system_disk_filter(&site, machine);
     let is_named = filter.serial.is_some() || filter.wwn.is_some();
+    // A late disk may have another root pool, which an installation onto ZFS would rename.
+    let may_skip_wait = is_named && !rules.filesystem.is_zfs();
     let is_enough =
-        || Ok(is_named && choose::has_named_standalone_disk(&source.disks()?, filter, rules));
+        || Ok(may_skip_wait && choose::has_named_standalone_disk(&source.disks()?, filter, rules));
     let late_disks = scan::wait_for_disks(system, source, known_late, is_enough)?;
     let disks = source.disks()?;
     let inspections = inspect_unused_disks(system, &disks)?;
