@@ -47,8 +47,9 @@ fn power_on(cluster: &mut CephCluster, count: usize) -> Result<()> {
 pub(super) fn check_network(cluster: &mut CephCluster) -> Result<()> {
     cluster.wait_until_healthy()?;
     for server in &cluster.rack.servers {
-        let sockets = server
-            .run("ss -Hltn '( sport = 3300 or ( sport >= 6789 and sport <= 7568 ) )' | grep .")?;
+        // The port of CIAS's enrolment lies within Ceph's range.
+        let ports = "sport = 3300 or ( sport >= 6789 and sport <= 7568 and sport != 7322 )";
+        let sockets = server.run(&format!("ss -Hltn '( {ports} )' | grep ."))?;
         ensure!(
             sockets.lines().all(|it| it.contains(CEPH_NETWORK_PREFIX)),
             "a daemon listens in another network:\n{sockets}"
