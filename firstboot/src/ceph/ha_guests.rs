@@ -35,9 +35,11 @@ const RESTART_DEADLINE: Duration = Duration::from_mins(5);
 pub(crate) struct HaRestarter {
     /// When the probes last had doubts about Ceph's writes.
     blocked_at: Option<Duration>,
-    /// The failed guests that stay as they are: they had failed before the outage, or have had their
-    /// restart. `None` until the first look.
-    given_up: Option<BTreeSet<u32>>,
+    /// The guests that had failed before the outage, and stay as they are. `None` until the first look.
+    failed_earlier: Option<BTreeSet<u32>>,
+    /// The guests that have had their restart since Ceph last blocked writes. After a start of the
+    /// site, Ceph first repeats its last state, so a restart may come too early.
+    restarted: BTreeSet<u32>,
 }
 
 impl HaRestarter {
@@ -73,10 +75,13 @@ impl HaRestarter {
 
         if is_blocked {
             self.blocked_at = Some(now);
+            self.restarted.clear();
         } else if self.blocked_at.is_none_or(|at| now > at + AFTERMATH) {
-            self.given_up = None;
+            self.failed_earlier = None;
         }
-        let given_up = self.given_up.get_or_insert_with(|| failed_ids.clone());
+        let failed_earlier = self
+            .failed_earlier
+            .get_or_insert_with(|| failed_ids.clone());
 
         let mut begun: BTreeSet<u32> = root.try_read_json(RESTART_RECORD)?.unwrap_or_default();
         let mut results = Vec::new();
@@ -97,11 +102,10 @@ impl HaRestarter {
             let is_wanted = resources
                 .get(&it.id)
                 .is_some_and(|resource| resource.is_to_run);
-            !is_blocked
-                && it.is_on_ceph
-                && is_wanted
-                && (given_up.insert(it.id) || begun.contains(&it.id))
+            let is_new = !failed_earlier.contains(&it.id) && !self.restarted.contains(&it.id);
+            !is_blocked && it.is_on_ceph && is_wanted && (is_new || begun.contains(&it.id))
         });
+        self.restarted.extend(due.iter().map(|it| it.id));
         begun.extend(due.iter().map(|it| it.id));
         files::write_if_changed(
             &root.path(RESTART_RECORD),
@@ -219,6 +223,10 @@ mod tests {
             (12, false, "disabled", "error", ""),
             (12, false, "disabled", "stopped", "started"),
             (12, false, "started", "error", ""),
+            // Ceph had only seemed to be back.
+            (13, true, "started", "error", ""),
+            (14, false, "started", "error", "disabled"),
+            (14, false, "disabled", "stopped", "started"),
             // The administrator disables the guest meanwhile.
             (20, false, "started", "started", ""),
             (21, true, "started", "error", ""),
