@@ -2,7 +2,7 @@
 //!
 //! Holding ha-manager back instead would also hold up the guests that need no Ceph.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::Result;
@@ -24,8 +24,14 @@ use crate::state::journal;
 /// The guests that CIAS has disabled, which is the only way out of ha-manager's state `error`.
 const RESTART_RECORD: &str = "/var/lib/cias/ceph-restarts.json";
 
+/// The guests that had failed while Ceph worked, and stay as they are. An outage may span a reboot.
+const EARLIER_FAILURES: &str = "/var/lib/cias/ceph-failed-guests.json";
+
 /// ha-manager's last attempt may end this long after Ceph's return.
 const AFTERMATH: Duration = Duration::from_mins(2);
+
+/// A guest may fail this long before the probes notice the outage.
+const DETECTION_TIME: Duration = Duration::from_mins(2);
 
 /// A restart takes seconds. If it is held up for longer than this, the administrator may have seen
 /// the disabled guest, and count on it staying down.
@@ -33,10 +39,10 @@ const RESTART_DEADLINE: Duration = Duration::from_mins(5);
 
 #[derive(Default)]
 pub(crate) struct HaRestarter {
-    /// When the probes last had doubts about Ceph's writes.
+    /// When the probes last had doubts about Ceph's writes, or else when the agent started.
     blocked_at: Option<Duration>,
-    /// The guests that had failed before the outage, and stay as they are. `None` until the first look.
-    failed_earlier: Option<BTreeSet<u32>>,
+    /// When each guest was first seen in the state `error`.
+    failed_since: BTreeMap<u32, Duration>,
     /// The guests that have had their restart since Ceph last blocked writes. After a start of the
     /// site, Ceph first repeats its last state, so a restart may come too early.
     restarted: BTreeSet<u32>,
@@ -76,14 +82,20 @@ impl HaRestarter {
         if is_blocked {
             self.blocked_at = Some(now);
             self.restarted.clear();
-        } else if self.blocked_at.is_none_or(|at| now > at + AFTERMATH) {
-            self.failed_earlier = None;
         }
-        let failed_earlier = self
-            .failed_earlier
-            .get_or_insert_with(|| failed_ids.clone());
+        let is_outage = now <= *self.blocked_at.get_or_insert(now) + AFTERMATH;
+        self.failed_since.retain(|id, _| failed_ids.contains(id));
 
-        let mut begun: BTreeSet<u32> = root.try_read_json(RESTART_RECORD)?.unwrap_or_default();
+        let recorded: Option<BTreeSet<u32>> = root.try_read_json(EARLIER_FAILURES)?;
+        let mut failed_earlier = failed_ids.clone();
+        failed_earlier.retain(|id| {
+            let since = *self.failed_since.entry(*id).or_insert(now);
+            let has_other_cause = !is_outage && now > since + DETECTION_TIME;
+            has_other_cause || recorded.as_ref().is_none_or(|ids| ids.contains(id))
+        });
+        write_ids(root, EARLIER_FAILURES, &failed_earlier)?;
+
+        let mut begun = read_ids(root, RESTART_RECORD)?;
         let mut results = Vec::new();
         for guest in others.iter().filter(|it| begun.contains(&it.id)) {
             if ha::is_disabled(root, guest.id)? {
@@ -102,16 +114,13 @@ impl HaRestarter {
             let is_wanted = resources
                 .get(&it.id)
                 .is_some_and(|resource| resource.is_to_run);
-            let is_new = !failed_earlier.contains(&it.id) && !self.restarted.contains(&it.id);
+            let is_new =
+                is_outage && !failed_earlier.contains(&it.id) && !self.restarted.contains(&it.id);
             !is_blocked && it.is_on_ceph && is_wanted && (is_new || begun.contains(&it.id))
         });
         self.restarted.extend(due.iter().map(|it| it.id));
         begun.extend(due.iter().map(|it| it.id));
-        files::write_if_changed(
-            &root.path(RESTART_RECORD),
-            serde_json::to_vec(&begun)?,
-            0o644,
-        )?;
+        write_ids(root, RESTART_RECORD, &begun)?;
         for guest in due {
             let disable = ha::request_state(guest.kind, guest.id, "disabled");
             results.push(system.runner.run(&disable).map(drop));
@@ -120,12 +129,21 @@ impl HaRestarter {
     }
 }
 
+fn read_ids(root: &Sysroot, file: &str) -> Result<BTreeSet<u32>> {
+    Ok(root.try_read_json(file)?.unwrap_or_default())
+}
+
+fn write_ids(root: &Sysroot, file: &str, ids: &BTreeSet<u32>) -> Result<()> {
+    files::write_if_changed(&root.path(file), serde_json::to_vec(ids)?, 0o644)?;
+    Ok(())
+}
+
 /// Forgets the restarts that have missed their deadline, once `report` has the guests that stay disabled.
 fn abandon_overdue_restarts(
     root: &Sysroot,
     report: impl FnOnce(&[u32]) -> Result<()>,
 ) -> Result<()> {
-    let begun: BTreeSet<u32> = root.try_read_json(RESTART_RECORD)?.unwrap_or_default();
+    let begun = read_ids(root, RESTART_RECORD)?;
     if begun.is_empty() {
         return Ok(());
     }
@@ -144,7 +162,7 @@ fn abandon_overdue_restarts(
     if !disabled.is_empty() {
         report(&disabled)?;
     }
-    files::write(&record, "[]", 0o644)
+    write_ids(root, RESTART_RECORD, &BTreeSet::new())
 }
 
 fn report_abandoned(system: &System, ids: &[u32]) -> Result<()> {
@@ -239,7 +257,20 @@ mod tests {
             // The failure has another reason.
             (40, false, "started", "started", ""),
             (41, false, "started", "error", ""),
+            (44, false, "started", "error", ""),
+            (45, true, "started", "error", ""),
+            (46, false, "started", "error", ""),
+            // The guest fails before the probes notice the outage.
+            (50, false, "started", "started", ""),
+            (51, false, "started", "error", ""),
+            (52, true, "started", "error", ""),
+            (60, true, "started", "error", ""),
+            (61, false, "started", "error", "disabled"),
         ] {
+            // The node reboots during this outage.
+            if minute == 11 {
+                restarter = HaRestarter::default();
+            }
             let resources = format!("vm: 101\n\tstate {requested}\n\nvm: 102\n");
             put(&root.path("/etc/pve/ha/resources.cfg"), &resources);
             let row = json!({"node": "a", "state": state});

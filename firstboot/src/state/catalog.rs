@@ -108,6 +108,7 @@ static STATE_FILES: &[StateFile] = &[
     file(Node,      "authorized_keys.before",      Plain,  Lost,        Carried, Kept),
     file(Node,      "bond-links.json",             Plain,  Lost,        Carried, Kept),
     file(Node,      "ceph-draining.json",          Plain,  Lost,        Carried, Deleted),
+    file(Node,      "ceph-failed-guests.json",     Plain,  Lost,        Carried, Deleted),
     file(Node,      "ceph-restarts.json",          Plain,  Lost,        Carried, Deleted),
     file(Node,      "cluster-heard",               Plain,  Lost,        Carried, Kept),
     file(Node,      "current.deb",                 Plain,  Lost,        Carried, Kept),
