@@ -99,7 +99,7 @@ impl InstallAnnouncer {
         let mut setup = self.setup.lock().unwrap_or_else(PoisonError::into_inner);
         match progress {
             InstallProgress::Chosen(disks) => {
-                setup.reason = Some(format!("about to erase {disks}"))
+                setup.reason = Some(format!("about to erase {disks}"));
             }
             InstallProgress::Installing(line) => {
                 *setup = InstallStep::RunInstaller.as_setup();

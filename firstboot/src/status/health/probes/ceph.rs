@@ -11,6 +11,7 @@ use cias_host::system::{Sysroot, System};
 use cias_host::wait::Wait;
 use cias_platform::ceph::{self, CephDaemons, CephStatus, OsdMap};
 use cias_platform::cluster::members::Members;
+use cias_platform::pmxcfs;
 use cias_status_page::promises::{HealthReading, Problem, Promise, PromiseState};
 use cias_status_page::readings::Reading;
 
@@ -18,6 +19,7 @@ use super::{Check, Outcome, ProbedNode, Scope, pending, warning};
 use crate::ceph::health::{ACCESS_PROBE, CephView, NodePresence, write_problem};
 use crate::ceph::noout;
 use crate::cluster::peers;
+use crate::master::guests::site_maintenance;
 use crate::status::health::alerts::record::RecordFiles;
 
 pub(super) const CEPH_PROBE: &str = "ceph";
@@ -196,7 +198,10 @@ impl Check for CutOffFromCeph {
             .problems
             .iter()
             .any(|it| it.state == PromiseState::Unknown && it.caused_by.is_none());
+        // Without quorum, or in the site's maintenance, the Master records nothing.
         if !has_no_answer
+            || !pmxcfs::claims_writable(&system.root)
+            || site_maintenance::is_active(&system.root)
             || self
                 .0
                 .read(&system.root, Scope::Site)?
