@@ -116,7 +116,7 @@ impl Agent<'_> {
 
         let is_working = matches!(self.report.mode, Mode::Active | Mode::Maintenance);
         if self.lock.is_held() && is_working {
-            self.carry_out_requests(&status);
+            self.carry_out_requests(&status)?;
         }
         let state = match self.report.mode {
             Mode::Maintenance => "maintenance",
@@ -127,7 +127,7 @@ impl Agent<'_> {
         self.report.write(host)
     }
 
-    fn carry_out_requests(&mut self, status: &ManagerStatus) {
+    fn carry_out_requests(&mut self, status: &ManagerStatus) -> Result<()> {
         let services = &status.service_status;
         let results = &mut self.report.results;
         results.retain(|uid, _| services.values().any(|service| service.uid == *uid));
@@ -147,6 +147,8 @@ impl Agent<'_> {
             let result = carry_out(self.host, &guest, service);
             if let Err(error) = &result {
                 crate::log(&format!("service {id}: {error:#}"));
+                // The real daemon has workers, so starts that time out do not cost it its lock.
+                self.lock.renew(self.host)?;
                 let failures = self.failed_starts.entry(id.clone()).or_default();
                 *failures += 1;
                 if is_repeated && *failures <= super::max_restarts(self.host, &id) {
@@ -157,6 +159,7 @@ impl Agent<'_> {
             let exit_code = u8::from(result.is_err());
             results.insert(service.uid.clone(), Outcome { sid: id, exit_code });
         }
+        Ok(())
     }
 }
 
