@@ -212,10 +212,23 @@ fn with_pxe_first(server: &mut ZfsServer) -> Result<()> {
     let run = &server.run;
     let _dhcp = DhcpServer::start(&run.net, &run.directory)?;
     let allowed = ["--allow", &run.machine.nics[0]];
-    let _serve = PxeServer::start(&server.lab, run, &directory, &allowed)?;
+    let serve = PxeServer::start(&server.lab, run, &directory, &allowed)?;
 
     let consoles = run.directory.join("pxe");
     let mut guest = QemuGuest::start(&run.net, &run.machine, BootSource::Network, &consoles)?;
-    guest.wait_for(") carries ", BOOT_TIMEOUT)?;
-    pve9_install::wait_for_installed_system(&mut guest)
+    pve9_install::wait_for_installed_system(&mut guest)?;
+
+    // The firmware would also start the disk after a failed network boot. Under BIOS, the boot
+    // check has no serial console, but reports to the server.
+    let events = serve.stop()?;
+    let has_found_system = if server.firmware == Firmware::Bios {
+        events.iter().any(|it| it["event"] == "installed")
+    } else {
+        guest.console().contains(") carries ")
+    };
+    ensure!(
+        has_found_system,
+        "the boot check has not reported an installed system: {events:?}"
+    );
+    Ok(())
 }
