@@ -175,6 +175,10 @@ pub(crate) fn start(root: &Sysroot) {
         spawn_periodic(root, noout::CHECK_INTERVAL, cancel_drain_after_maintenance);
         let keeper = RefCell::new(NooutKeeper::default());
         spawn_periodic(root, noout::CHECK_INTERVAL, move |root| {
+            // In a shutdown of the site, nodes set their flags long before their OSDs stop.
+            if ElectorView::read_fresh(root).is_some_and(|view| view.is_site_shutdown()) {
+                return Ok(());
+            }
             keeper.borrow_mut().check(root)
         });
     }

@@ -17,7 +17,6 @@ use cias_platform::{init, programs};
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::peers;
-use crate::master::elector::view::ElectorView;
 use crate::state::journal;
 use crate::state::role::MasterRole;
 
@@ -134,10 +133,7 @@ impl NooutKeeper {
     pub(crate) fn check(&mut self, root: &Sysroot) -> Result<()> {
         let role = journal::read(root)?.and_then(|state| state.role);
         let is_master = MasterRole::of(root, role).is_master();
-        // In a shutdown of the site, nodes set their flags long before their OSDs stop.
-        let is_shutdown = init::is_shutting_down(root)
-            || ElectorView::read_fresh(root).is_some_and(|view| view.is_site_shutdown());
-        if !is_master || !liveness::is_writable(root) || is_shutdown {
+        if !is_master || !liveness::is_writable(root) || init::is_shutting_down(root) {
             self.expected_since.clear();
             return Ok(());
         }
