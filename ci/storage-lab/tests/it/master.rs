@@ -238,6 +238,47 @@ fn no_chunk_is_called_lost_while_its_server_scans() -> Result<()> {
 }
 
 #[test]
+fn a_copy_counts_although_it_was_requested_before_its_disk_was_scanned() -> Result<()> {
+    const COUNT_BLOCKS: u32 = 250;
+
+    let Some(plan) = crate::plan(1) else {
+        return Ok(());
+    };
+    let cluster = plan.setting(Master, "WRITES_DELAY_INIT = 0").start()?;
+    let node = cluster.node(0);
+    shell(node, &write("file", "data"))?;
+    node.kill(Master)?;
+    node.kill(Chunkserver)?;
+
+    // The disk is added later, which stands for a slow scan.
+    let disks = fs::read(node.disks_file())?;
+    fs::write(node.disks_file(), "")?;
+    node.start(Chunkserver)?;
+    wait_until("the chunkserver's port", || {
+        Connection::open(node, DATA_PORT).is_ok()
+    })?;
+    let mut reader = Connection::open(node, DATA_PORT)?;
+    let mut has_chunk = || {
+        // The first chunk, in any version.
+        let request = [0, 1, 0].map(u32::to_be_bytes);
+        reader.send(COUNT_BLOCKS, request.as_flattened()).unwrap();
+        reader.answer_to(COUNT_BLOCKS).unwrap().ends_with(&[0])
+    };
+    assert!(!has_chunk());
+    fs::write(node.disks_file(), disks)?;
+    node.reload(Chunkserver)?;
+    wait_until("the scan", has_chunk)?;
+
+    node.start(Master)?;
+    cluster.wait_for_chunkservers(1)?;
+    // The chunkserver confirms a new chunk only after its earlier reports.
+    shell(node, &write("later", "data"))?;
+    let log = node.log(Master);
+    assert!(!log.contains("reported nonexistent chunk"), "{log}");
+    node.check_copies(&node.mount().join("file"))
+}
+
+#[test]
 fn a_request_can_wait_for_a_chunk_right_after_the_start() -> Result<()> {
     let Some(plan) = crate::plan(1) else {
         return Ok(());
