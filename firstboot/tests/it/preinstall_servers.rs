@@ -360,6 +360,11 @@ fn a_late_disk_is_not_waited_for_if_the_named_disk_is_present() {
             Server::new(named).disk("sda", RAID, 146 * GB, &lvm, None, "ID_SERIAL_SHORT=1"),
             true,
         ),
+        (
+            "named, but the late one may have a root pool",
+            Server::new(&format!("filesystem = 'zfs'\n{named}")).system_volume("sda", "1"),
+            true,
+        ),
         ("not named", Server::new("").system_volume("sda", "1"), true),
     ] {
         let server = server.with(add_late_disk);

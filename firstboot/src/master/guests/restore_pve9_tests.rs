@@ -84,6 +84,50 @@ fn a_container_is_not_restored_if_that_would_replace_a_volume_that_still_exists(
 }
 
 #[test]
+fn guests_are_restored_onto_zfs_and_keep_their_current_settings() {
+    for (kind, reader, command, disk) in [
+        (
+            GuestKind::Vm,
+            "vma config",
+            "qmrestore",
+            "scsi0: local-zfs:vm",
+        ),
+        (
+            GuestKind::Lxc,
+            "tar",
+            "pct restore",
+            "rootfs: local-zfs:subvol",
+        ),
+    ] {
+        let tree = cluster_with_taken_guest(kind, &format!("memory: 2048\n{disk}-101-disk-3\n"));
+        let root = tree.root();
+        let storages = root.read_text(STORAGE_CFG).unwrap();
+        put(
+            &root,
+            STORAGE_CFG,
+            &(storages + "\nzfspool: local-zfs\n\tpool rpool/data\n"),
+        );
+        let restored = format!("memory: 512\n{disk}-101-disk-0\n");
+        let fake = Pve9Fake::default()
+            .prints(reader, &format!("memory: 512\n{disk}-101-disk-3\n"))
+            .does(command, move || {
+                put(&root, &kind.config_file("b", 101), &restored)
+            });
+
+        restore(&tree.root(), &fake, kind, &Volume::is_local).unwrap();
+
+        assert_eq!(
+            tree.root().read_text(&kind.config_file("b", 101)).unwrap(),
+            format!("memory: 2048\n{disk}-101-disk-0\n")
+        );
+        if kind == GuestKind::Lxc {
+            let lines = fake.lines().join("\n");
+            assert!(lines.contains("storage local-zfs"), "{lines}");
+        }
+    }
+}
+
+#[test]
 fn mount_points_that_the_archive_lacks_are_named() {
     let archived = format!(
         "{CONTAINER}mp0: local-lvm:vm-101-disk-1,mp=/a,backup=1\nmp1: local-lvm:vm-101-disk-2,mp=/b\n"

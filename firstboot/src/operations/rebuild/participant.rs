@@ -284,7 +284,8 @@ pub(crate) fn resume(
 #[cfg(test)]
 mod tests {
     use cias_host::testing::Tree;
-    use cias_platform::programs::Fake;
+    use cias_platform::programs::{Fake, Pve9Fake};
+    use cias_platform::testing::mark_as_pve9;
 
     use super::*;
 
@@ -313,5 +314,55 @@ mod tests {
             dissolve(&node, "a").unwrap_err();
             assert_eq!(node.root.read_trimmed(SAVED_HOLDINGS).unwrap(), "damaged");
         }
+    }
+
+    const POOL_STATE: &str = "/proc/spl/kstat/zfs/rpool/state";
+
+    /// A node on ZFS that has the disks of the VM 101 and of the container 102.
+    fn node_on_zfs() -> (Tree, Pve9Fake) {
+        let tree = Tree::from_text(&format!(
+            "{POOL_STATE} = ONLINE\n/proc/mounts = rpool/ROOT/pve-1 / zfs rw 0 0\n"
+        ));
+        mark_as_pve9(&tree.root());
+        let datasets = "rpool\nrpool/data\nrpool/data/vm-101-disk-0\nrpool/data/subvol-102-disk-0\n\
+                        rpool/data/set-aside-1-vm-103-disk-0\nrpool/data/vm-103-cloudinit\n";
+        (tree, Pve9Fake::default().prints("zfs list", datasets))
+    }
+
+    #[test]
+    fn a_node_holds_the_guests_whose_disks_are_on_its_root_pool() {
+        let (tree, fake) = node_on_zfs();
+        let guests = guests_with_local_disks(&fake.on(tree.root()), &PmxcfsSnapshot::default());
+        assert_eq!(guests.unwrap(), [101, 102].into());
+    }
+
+    #[test]
+    fn a_guest_on_zfs_is_restored_only_if_its_pool_is_there_and_lacks_its_disk() {
+        let (tree, fake) = node_on_zfs();
+        let system = fake.on(tree.root());
+        let node = LocalNode::example(&system);
+        let configs = [
+            (101, GuestKind::Vm, "scsi0: local-zfs:vm-101-disk-0"),
+            (102, GuestKind::Lxc, "rootfs: local-zfs:subvol-102-disk-0"),
+            (103, GuestKind::Vm, "scsi0: local-zfs:vm-103-disk-0"),
+            (104, GuestKind::Lxc, "rootfs: local-zfs:subvol-104-disk-0"),
+        ];
+        let files = GuestFiles {
+            storage_cfg: "zfspool: local-zfs\n\tpool rpool/data\n".to_owned(),
+            configs: configs
+                .map(|(id, kind, text)| (id, (kind, text.to_owned())))
+                .into(),
+        };
+        let restored = || -> Vec<u32> {
+            let moves = plan_recovery(&node, &files).moves.into_iter();
+            moves
+                .filter(|it| it.method.is_restore())
+                .map(|it| it.id)
+                .collect()
+        };
+
+        assert_eq!(restored(), [103, 104]);
+        std::fs::remove_file(node.root.path(POOL_STATE)).unwrap();
+        assert!(restored().is_empty());
     }
 }

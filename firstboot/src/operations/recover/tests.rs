@@ -7,7 +7,7 @@ use cias_site::NodeIdentity;
 
 use super::choose::{BundleSource, choose_bundles, match_nodes};
 use super::participant::{DiskSurvey, NodeSurvey};
-use super::translate::translate;
+use super::translate::{RecoveredFiles, translate};
 use crate::services::recovery::bundle::BundleHeader;
 use crate::services::recovery::store::FoundBundle;
 use crate::services::recovery::tests::settings_with;
@@ -157,4 +157,24 @@ fn the_sites_files_get_the_new_names_and_the_old_membership_is_left_out() {
             "ha": { "ha/rules.cfg": "nodes n2:2,n10:1\n" },
         })
     );
+}
+
+#[test]
+fn guests_on_each_local_storage_may_be_restored() {
+    let mut files = RecoveredFiles::default();
+    let storages = "dir: a_mfs\n\tpath /mnt/mfs/a\n\tshared\n\nlvmthin: local-lvm\n\tvgname pve\n\n\
+                    zfspool: local-zfs\n\tpool rpool/data\n";
+    files.cluster.insert("storage.cfg".into(), storages.into());
+    for (file, text) in [
+        ("qemu-server/101", "scsi0: a_mfs:101/a.raw"),
+        ("qemu-server/102", "scsi0: local-lvm:vm-102-disk-0"),
+        ("qemu-server/103", "scsi0: local-zfs:vm-103-disk-0"),
+        ("lxc/104", "rootfs: local-zfs:subvol-104-disk-0"),
+    ] {
+        files
+            .guests
+            .insert(format!("nodes/a/{file}.conf"), text.into());
+    }
+
+    assert_eq!(files.guests_with_local_disks(), [102, 103, 104].into());
 }

@@ -23,10 +23,7 @@ pub(super) fn with_vm(node: Node, more: &str) -> Node {
         CONFIG,
         format!("onboot: 1\nvirtio0: a_mfs:101/a.raw\n{more}\n"),
     );
-    let mut view: ElectorView = serde_json::from_str(&node.read("run/cias/guard.json")).unwrap();
-    let peer = view.peers.get_mut(&id(1)).unwrap();
-    peer.heartbeat.as_mut().unwrap().1.guests.insert(101);
-    node.put("run/cias/guard.json", serde_json::to_vec(&view).unwrap());
+    report_running_on_b(&node, 101);
 
     for (name, bridges) in [
         ("a", json!([])),
@@ -48,6 +45,13 @@ pub(super) fn with_vm(node: Node, more: &str) -> Node {
         node.put(LRM_STATUS, r#"{"state":"active","mode":"active"}"#);
     }
     node
+}
+
+fn report_running_on_b(node: &Node, guest: u32) {
+    let mut view: ElectorView = serde_json::from_str(&node.read("run/cias/guard.json")).unwrap();
+    let peer = view.peers.get_mut(&id(1)).unwrap();
+    peer.heartbeat.as_mut().unwrap().1.guests.insert(guest);
+    node.put("run/cias/guard.json", serde_json::to_vec(&view).unwrap());
 }
 
 fn manager_status(state: &str, age_seconds: u64) -> String {
@@ -99,6 +103,29 @@ fn a_guests_settings_decide_on_each_platform() {
         assert_predicts(&with_vm(master(&[Alive, Alive], ""), line), on_pve3);
         assert_predicts(&with_vm(pve9_master(&[Alive, Alive], ""), line), on_pve9);
     }
+}
+
+/// On Proxmox VE 9, no other guest is restored automatically.
+#[test]
+fn no_restore_is_promised_for_a_gateway_with_a_replica() {
+    let site = "[gateway]\nkind = 'appliance'\nproxmox_address = '192.0.2.2'\n\
+                netmask = '255.255.255.0'\ngateway = '192.0.2.1'\n";
+    let node = with_vm(pve9_master(&[Alive, Alive], ""), "");
+    let site_file = "etc/cias/site.toml";
+    std::fs::write(node.path(site_file), node.read(site_file) + site).unwrap();
+    node.put(
+        "etc/pve/priv/cias/gateway-machine/record.json",
+        r#"{"is_imported": true}"#,
+    );
+    node.put(
+        &CONFIG.replace("101", "100"),
+        "virtio0: local-zfs:vm-100-disk-0\n",
+    );
+    report_running_on_b(&node, 100);
+    assert_predicts(&node, "needs-restore gateway VM");
+
+    node.put("etc/pve/replication.cfg", "local: 100-0\n\ttarget c\n");
+    assert_predicts(&node, "stays-down replica");
 }
 
 #[test]

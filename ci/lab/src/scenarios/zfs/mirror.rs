@@ -1,7 +1,10 @@
 //! A server on a mirror loses its power and each of its system disks. The install media stay in it
 //! throughout, first in the boot order.
 
-use anyhow::{Result, ensure};
+use std::fs::{self, File};
+use std::process::Command;
+
+use anyhow::{Context, Result, ensure};
 use toml_edit::value;
 
 use super::server::{Step, ZfsServer, disk_path};
@@ -52,7 +55,29 @@ pub(super) fn run(lab: &Lab, name: &str, firmware: Firmware) -> Result<()> {
 
 fn install(server: &mut ZfsServer) -> Result<()> {
     server.insert(&[DATA, FIRST, SECOND])?;
-    pve9_install::install(&server.run)
+    let log = server.run.directory.join("watch.log");
+    let [program, prefix @ ..] = server.run.net.command_prefix();
+    let mut watch = Command::new(program)
+        .args(prefix)
+        .arg(&server.lab.programs.builder)
+        .arg("watch")
+        .arg(&server.run.site.file)
+        .stdout(File::create(&log)?)
+        .spawn()
+        .context("starting `cias-builder watch`")?;
+    let installed = pve9_install::install(&server.run);
+    watch.kill()?;
+    watch.wait()?;
+    installed?;
+
+    let shown = fs::read_to_string(log)?;
+    ensure!(
+        shown
+            .lines()
+            .any(|line| line.matches("/dev/nvme").count() == 2),
+        "`watch` has not named both system disks:\n{shown}"
+    );
+    Ok(())
 }
 
 fn first_boot(server: &mut ZfsServer) -> Result<()> {
