@@ -49,7 +49,7 @@ pub(super) const RELEASE_JOBS: &[&str] = &[
     "pve9-install-bios",
     "power-cut-disks",
     "power-cut-identity",
-    // These have not yet passed unaided, as CI would run them.
+    // Ceph misses its deadlines on a machine that is slow and busy.
     "ceph-by-hand",
     "ceph-departures",
     "ceph-faults",

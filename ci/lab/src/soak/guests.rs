@@ -292,7 +292,7 @@ pub(crate) fn left(round: &mut SoakRound) -> Result<()> {
     declare_dead(round, "pve-rack-a-1-1", "pve-rack-a-1-1", 5)?;
 
     round.nodes[1].set_connected(false)?;
-    round.wait_for_mail(0, "`cias dead pve-rack-a-1-1`")?;
+    round.wait_for_mail(0, "if it is off, say `cias dead pve-rack-a-1-1`")?;
     wait_for_guest_writes(round, 1, 102)?;
 
     round.power_off(1)?;

@@ -38,8 +38,11 @@ fn test_failover(rack: &Rack) -> Result<usize> {
         "the guest is not on the Master"
     );
     rack.servers[0].power_off()?;
-    rack.wait_for_mail(&["is the Master"])?;
-    guide.step("cmp")?.run(rack, 1, &[])?;
+    // The founder has also mailed that it is the Master.
+    rack.wait_for_mail(&["is unreachable", "is the Master"])?;
+    guide
+        .step("cmp")?
+        .run(rack, 1, &["is the Master in term"])?;
 
     let host = wait_for_guest_host(rack, GUEST)?;
     guide.step("101.conf")?.run(rack, 1, &[NODE_NAMES[host]])?;
