@@ -111,7 +111,7 @@ fn guests_are_restored_onto_zfs_and_keep_their_current_settings() {
         let fake = Pve9Fake::default()
             .prints(reader, &format!("memory: 512\n{disk}-101-disk-3\n"))
             .does(command, move || {
-                put(&root, &kind.config_file("b", 101), &restored)
+                put(&root, &kind.config_file("b", 101), &restored);
             });
 
         restore(&tree.root(), &fake, kind, &Volume::is_local).unwrap();
