@@ -58,7 +58,7 @@ pub(super) struct CiJob {
     pub(super) seconds: u32,
     /// That duration according to the job's last pass.
     pub(super) measured: Option<Duration>,
-    /// The job runs even if the budget is spent.
+    /// The job may run beyond the budget.
     pub(super) is_core: bool,
 }
 

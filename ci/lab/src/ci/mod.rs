@@ -20,6 +20,7 @@ use self::job::CiJob;
 use self::process::JobProcess;
 use self::results::{JobHistory, JobOutcome, JobResult};
 use self::revision::Revision;
+use self::schedule::TimeLeft;
 use crate::harness::install_run::PHASES_FILE;
 use crate::phases::PhaseTimes;
 
@@ -29,10 +30,6 @@ const REFERENCE_INSTALL_TIME: Duration = Duration::from_mins(2);
 /// At most one job starts in this time, because a cluster is busiest while it boots.
 const START_INTERVAL: Duration = Duration::from_secs(5);
 
-/// How long after the budget's end a job of the core may still begin. A very slow machine must end
-/// with a table, and not be stopped by its CI service.
-const CORE_EXTENSION: Duration = Duration::from_mins(8);
-
 /// The results that come with the repository, from which a new machine starts.
 const SHARED_RESULTS: &str = "ci/results.jsonl";
 
@@ -41,7 +38,7 @@ const SHARED_RESULTS: &str = "ci/results.jsonl";
 pub struct CiOptions {
     /// Only these jobs; NAME@9 is a scenario on Proxmox VE 9
     jobs: Vec<String>,
-    /// The time budget, which only the core may exceed; by default every job runs
+    /// The time budget, which only the core may exceed; 0 skips all jobs, and by default all run
     #[arg(long)]
     seconds: Option<u64>,
     /// Leave out the jobs that have passed with the same sources; documents do not count
@@ -86,6 +83,10 @@ pub fn run(options: &CiOptions, work: &Path) -> Result<()> {
         return Ok(());
     }
 
+    if budget.is_zero() {
+        return conclude(results, &waiting);
+    }
+
     let slowdown = options.slower.map_or_else(prepare_and_measure, Ok)?;
     eprintln!("lab: this machine takes {slowdown:.1} times as long as a quick one");
     eprintln!("lab: the jobs' logs are in {}", directory.display());
@@ -108,17 +109,16 @@ pub fn run(options: &CiOptions, work: &Path) -> Result<()> {
             results.push(result);
         }
 
-        let left = budget.saturating_sub(start.elapsed());
+        let left = TimeLeft::of(budget, start.elapsed());
         let occupied: Vec<_> = running.iter().map(JobProcess::occupancy).collect();
-        let may_start = start.elapsed() < budget.saturating_add(CORE_EXTENSION);
-        if may_start && let Some(index) = schedule::next_job(&waiting, &occupied, left, slowdown) {
+        if let Some(index) = schedule::next_job(&waiting, &occupied, left, slowdown) {
             let job = waiting.remove(index);
             eprintln!(
                 "lab: {} begins at {} s",
                 job.name,
                 start.elapsed().as_secs()
             );
-            running.push(JobProcess::start(job, &directory, slowdown, left)?);
+            running.push(JobProcess::start(job, &directory, slowdown, left.for_all)?);
         } else if running.is_empty() {
             break;
         }
@@ -129,6 +129,11 @@ pub fn run(options: &CiOptions, work: &Path) -> Result<()> {
     for log in failure_logs {
         eprintln!("{log}");
     }
+    conclude(results, &waiting)
+}
+
+/// Prints the table, and fails if a job has.
+fn conclude(mut results: Vec<JobResult>, waiting: &[CiJob]) -> Result<()> {
     let not_started: Vec<&str> = waiting.iter().map(|job| job.name.as_str()).collect();
     println!("{}", report::run_summary(&results, &not_started));
     results.retain(|result| result.outcome.is_failure());

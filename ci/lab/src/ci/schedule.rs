@@ -10,6 +10,10 @@ use crate::cache;
 
 pub(super) const SECONDS_PER_DAY: u64 = 86_400;
 
+/// How long after the budget's end a job of the core may be expected to end. A very slow machine
+/// must end with a table, and not be stopped by its CI service.
+const CORE_EXTENSION: Duration = Duration::from_mins(12);
+
 /// Why a job is due, the most urgent reason first.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum Urgency {
@@ -71,12 +75,37 @@ pub(super) struct Occupancy {
     pub(super) remaining: Duration,
 }
 
-/// The index in `waiting` of the job to start now, if any: the first that is in the core or fits
-/// into the time left. While that one waits for processors, others may run that do not delay it.
+/// What remains of a run's budget.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct TimeLeft {
+    pub(super) for_all: Duration,
+    for_core: Duration,
+}
+
+impl TimeLeft {
+    pub(super) fn of(budget: Duration, spent: Duration) -> Self {
+        Self {
+            for_all: budget.saturating_sub(spent),
+            for_core: budget.saturating_add(CORE_EXTENSION).saturating_sub(spent),
+        }
+    }
+
+    fn suffices_for(self, job: &CiJob, slowdown: f64) -> bool {
+        let left = if job.is_core {
+            self.for_core
+        } else {
+            self.for_all
+        };
+        job.expected_duration(slowdown) <= left
+    }
+}
+
+/// The index in `waiting` of the job to start now, if any: the first that fits into the time left.
+/// While that one waits for processors, others may run that do not delay it.
 pub(super) fn next_job(
     waiting: &[CiJob],
     running: &[Occupancy],
-    left: Duration,
+    left: TimeLeft,
     slowdown: f64,
 ) -> Option<usize> {
     let has_room_beside = |job: &CiJob, others: &[Occupancy]| {
@@ -86,7 +115,7 @@ pub(super) fn next_job(
 
     let first = waiting
         .iter()
-        .position(|job| job.is_core || job.expected_duration(slowdown) <= left)?;
+        .position(|job| left.suffices_for(job, slowdown))?;
     if has_room_beside(&waiting[first], running) {
         return Some(first);
     }
@@ -98,7 +127,7 @@ pub(super) fn next_job(
         delay = staying.remove(0).remaining;
     }
     waiting.iter().position(|job| {
-        has_room_beside(job, running) && job.expected_duration(slowdown) <= delay.min(left)
+        has_room_beside(job, running) && job.expected_duration(slowdown) <= delay.min(left.for_all)
     })
 }
 
@@ -112,7 +141,7 @@ pub(super) fn simulate(
     let mut running = Vec::new();
     let mut started = Vec::new();
     loop {
-        let left = budget.saturating_sub(now);
+        let left = TimeLeft::of(budget, now);
         while let Some(index) = next_job(&waiting, &running, left, slowdown) {
             let job = waiting.remove(index);
             running.push(Occupancy {
@@ -159,7 +188,8 @@ mod tests {
             ("a gap is filled", busy(1, 15), 60, 1.0, Some(2)),
             ("the gap is too short", busy(1, 5), 60, 1.0, None),
         ] {
-            let found = next_job(&waiting, &running, Duration::from_secs(left), slowdown);
+            let left = TimeLeft::of(Duration::from_secs(left), Duration::ZERO);
+            let found = next_job(&waiting, &running, left, slowdown);
             assert_eq!(found, wanted, "{what}");
         }
     }
@@ -178,9 +208,18 @@ mod tests {
     }
 
     #[test]
-    fn the_core_runs_without_any_budget() {
+    fn the_core_runs_beyond_the_budget() {
         let jobs = budget_order(&JobHistory::default(), "");
-        assert_eq!(simulate(jobs, 3.0, Duration::ZERO).0, CORE);
+        assert_eq!(simulate(jobs, 1.0, Duration::from_secs(1)).0, CORE);
+    }
+
+    #[test]
+    fn a_slow_machine_ends_within_the_extension() {
+        let budget = Duration::from_mins(2);
+        let jobs = budget_order(&JobHistory::default(), "");
+        let (started, end) = simulate(jobs, 3.0, budget);
+        assert_eq!(started[0], CORE[0]);
+        assert!(end <= budget + CORE_EXTENSION, "it took {end:?}");
     }
 
     #[test]
