@@ -3,13 +3,12 @@
 use anyhow::Result;
 use cias_firstboot::services::backup::step::GATEWAY_BACKUP_CRON;
 
-use crate::backends::qemu::guest;
 use crate::backends::qemu::guest::QemuGuest;
 use crate::context::Lab;
 use crate::harness::fleet::Fleet;
-use crate::harness::install_run::{BOOT_TIMEOUT, PHASES_FILE};
+use crate::harness::install_run::PHASES_FILE;
 use crate::harness::saved_clusters::NODE_ADDRESSES;
-use crate::harness::service_cluster::{Surroundings, VIP};
+use crate::harness::service_cluster::Surroundings;
 use crate::harness::{notification_checks, saved_clusters, service_checks, service_cluster};
 use crate::phases::PhaseTimes;
 
@@ -24,11 +23,7 @@ pub fn services(lab: &Lab) -> Result<()> {
     let fleet = service_cluster::saved_three_nodes(lab, "services")?;
     let environment = Surroundings::start(&fleet)?;
     let mut phases = PhaseTimes::begin();
-    let mut guests = fleet.start(0..3)?;
-
-    guest::wait_until_all(&mut guests, "answer of the Master", BOOT_TIMEOUT, |_| {
-        Ok(fleet.net.answers_ping(VIP)?.then_some(()))
-    })?;
+    let mut guests = super::three_nodes::resume(&fleet)?;
     saved_clusters::assert_cluster_complete(&fleet, &NODE_ADDRESSES)?;
     phases.note("the cluster goes on");
 
