@@ -96,7 +96,8 @@ pub(crate) fn ensure_copied(local_node: &LocalNode) -> Result<bool> {
     let is_another_draining = usage.iter().any(|chunkserver| {
         chunkserver.is_connected && chunkserver.size == 0 && chunkserver.stored > 0
     });
-    let is_any_at_risk = chunks.with_at_most(others.unreliable + 1) != chunks.with_at_most(0);
+    let with_few_copies = chunks.with_at_most(others.unreliable + 1);
+    let is_any_at_risk = with_few_copies != chunks.with_at_most(0);
     if !is_any_at_risk && !is_another_draining {
         return Ok(false);
     }
@@ -106,9 +107,15 @@ pub(crate) fn ensure_copied(local_node: &LocalNode) -> Result<bool> {
         files::write(&root.path(DRAIN_MARKER), FOR_MAINTENANCE, 0o644)?;
     }
     log::info!("some chunks have few copies: finding out whether they depend on this node");
+    // MooseFS copies a few chunks so quickly that no poll sees them depend on this node.
+    let are_fewer_at_risk = || -> Result<bool> {
+        let now = server.chunk_matrix(true).context(context)?;
+        Ok(now.with_at_most(others.unreliable + 1) < with_few_copies)
+    };
     let has_copied = local_node
         .converge()
-        .and_then(|()| wait_for_copies(local_node, &server, &others));
+        .and_then(|()| wait_for_copies(local_node, &server, &others))
+        .and_then(|has_waited| Ok(has_waited || are_fewer_at_risk()?));
     if !was_draining && !matches!(has_copied, Ok(true)) {
         end_drain(local_node)?;
     }
