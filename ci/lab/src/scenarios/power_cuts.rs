@@ -32,7 +32,7 @@ const AIMED_CUTS: u32 = 3;
 const PRINT_STATE: &str = "cd /etc; md5sum hostname hosts network/interfaces udev/rules.d/70-persistent-net.rules resolv.conf mailname postfix/main.cf; \
     sed 's/UUID=[^ ]*/UUID/' fstab; mount | grep ' on /data/' | sort; blkid -s TYPE -s LABEL /dev/vd[a-z] | sort; ls -A /data/*; \
     ls -I look -I agent.json -I notify -I peers.json -I peers.lock -I known_hosts -I etc-pve.json -I events.json \
-    -I bond-links.json -I mailed-problems.json /var/lib/cias; \
+    -I bond-links.json -I mailed-problems.json -I problem-ages.json /var/lib/cias; \
     tr -d '\\0' </var/lib/pve-cluster/started-as | sort -u; cat /sys/class/net/bond0/bonding/slaves; ls /sys/class/net/vmbr0/brif";
 
 /// A stage of the first boot, found by its lines on the console.
