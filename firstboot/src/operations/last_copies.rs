@@ -96,8 +96,10 @@ pub(crate) fn ensure_copied(local_node: &LocalNode) -> Result<bool> {
     let is_another_draining = usage.iter().any(|chunkserver| {
         chunkserver.is_connected && chunkserver.size == 0 && chunkserver.stored > 0
     });
-    let with_few_copies = chunks.with_at_most(others.unreliable + 1);
-    let is_any_at_risk = with_few_copies != chunks.with_at_most(0);
+    let too_few = others.unreliable + 1;
+    // A copy beyond a chunk's goal is no protection, because MooseFS deletes it at any time.
+    let is_any_at_risk = chunks.with_at_most(too_few) != chunks.with_at_most(0)
+        || chunks.copies_up_to_goal(too_few) > 0;
     if !is_any_at_risk && !is_another_draining {
         return Ok(false);
     }
@@ -107,19 +109,24 @@ pub(crate) fn ensure_copied(local_node: &LocalNode) -> Result<bool> {
         files::write(&root.path(DRAIN_MARKER), FOR_MAINTENANCE, 0o644)?;
     }
     log::info!("some chunks have few copies: finding out whether they depend on this node");
-    // MooseFS copies a few chunks so quickly that no poll sees them depend on this node.
-    let are_fewer_at_risk = || -> Result<bool> {
-        let now = server.chunk_matrix(true).context(context)?;
-        Ok(now.with_at_most(others.unreliable + 1) < with_few_copies)
-    };
     let has_copied = local_node
         .converge()
         .and_then(|()| wait_for_copies(local_node, &server, &others))
-        .and_then(|has_waited| Ok(has_waited || are_fewer_at_risk()?));
+        .map(|has_waited| has_waited || does_drain_preserve_copies(&server, too_few));
     if !was_draining && !matches!(has_copied, Ok(true)) {
         end_drain(local_node)?;
     }
     has_copied
+}
+
+/// Whether draining disks may hold a chunk whose goal is at most `goal`. Without the drain, its copy
+/// on another node would be surplus. That copy can be older than the first poll of
+/// [`wait_for_copies`], which then has nothing to wait for.
+fn does_drain_preserve_copies(server: &MetadataClient, goal: usize) -> bool {
+    match (server.chunk_matrix(false), server.chunk_matrix(true)) {
+        (Ok(regular), Ok(all)) => regular.copies_up_to_goal(goal) != all.copies_up_to_goal(goal),
+        _ => true,
+    }
 }
 
 /// Waits until no chunk depends on this node's draining disks, and returns whether any did.

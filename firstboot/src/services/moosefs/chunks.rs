@@ -87,6 +87,14 @@ impl ChunkMatrix {
             .flat_map(|row| row.iter().take(copies + 1))
             .sum()
     }
+
+    /// How many copies there are of the chunks in use whose goal is at most `goal`.
+    pub(crate) fn copies_up_to_goal(&self, goal: usize) -> u64 {
+        let rows = self.0.chunks(MATRIX_SIDE).skip(1).take(goal);
+        rows.flat_map(|row| (0..).zip(row))
+            .map(|(copies, chunks): (u64, &u64)| copies * chunks)
+            .sum()
+    }
 }
 
 fn big_endian(bytes: &[u8]) -> u64 {
@@ -325,6 +333,10 @@ mod tests {
         assert_eq!(
             [0, 1, 2].map(|copies| matrix.with_at_most(copies)),
             [10, 110, 11_110]
+        );
+        assert_eq!(
+            [1, 2, 3].map(|goal| matrix.copies_up_to_goal(goal)),
+            [0, 2100, 22_100]
         );
 
         let server = |is_connected, free| ChunkserverUsage {

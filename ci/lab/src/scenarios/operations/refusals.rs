@@ -119,6 +119,9 @@ pub(crate) fn last_copy(rack: &mut Rack) -> Result<()> {
     }
 
     rack.run_and_show(2, "cias maintenance on", &["were copied to other nodes"])?;
+    // The second time, the copies exist from the start. Only the drain keeps MooseFS from deleting them.
+    rack.servers[2].run("cias maintenance off && cias maintenance on")?;
+    rack.servers[2].run("[ -e /var/lib/cias/draining ]")?;
     rack.servers[2].run("poweroff")?;
     rack.wait_until_off(2)?;
     first.run("timeout 60 cat /mnt/mfs/one/{1..24} | cmp - <(seq 24)")?;
