@@ -321,3 +321,16 @@ mod tests {
         );
     }
 }
+
+/// Resumes the saved cluster. QEMU must translate its code again, so at first a node may be too slow
+/// even for ARP.
+pub(crate) fn resume(fleet: &Fleet) -> Result<Vec<QemuGuest<'_>>> {
+    let mut guests = fleet.start(0..3)?;
+    for address in NODE_ADDRESSES.into_iter().chain([VIP]) {
+        let what = format!("answer of {address}");
+        guest::wait_until_all(&mut guests, &what, BOOT_TIMEOUT, |_| {
+            Ok(fleet.net.answers_ping(address)?.then_some(()))
+        })?;
+    }
+    Ok(guests)
+}

@@ -34,7 +34,7 @@ const PRINT_GUEST_BLOCKS: &str = "tr -d '\\0' </mnt/mfs/a/images/101/disk.raw";
 pub(crate) fn hung(lab: &Lab) -> Result<()> {
     let fleet = service_cluster::saved_three_nodes(lab, "master-hung")?;
     let environment = Surroundings::start(&fleet)?;
-    let mut guests = super::three_nodes::resume(&fleet)?;
+    let mut guests = service_cluster::resume(&fleet)?;
     let result = fail_over(lab, &fleet, &environment, &mut guests);
     save_logs(&fleet);
     result.map_err(|error| {

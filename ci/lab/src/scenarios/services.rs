@@ -23,7 +23,7 @@ pub fn services(lab: &Lab) -> Result<()> {
     let fleet = service_cluster::saved_three_nodes(lab, "services")?;
     let environment = Surroundings::start(&fleet)?;
     let mut phases = PhaseTimes::begin();
-    let mut guests = super::three_nodes::resume(&fleet)?;
+    let mut guests = service_cluster::resume(&fleet)?;
     saved_clusters::assert_cluster_complete(&fleet, &NODE_ADDRESSES)?;
     phases.note("the cluster goes on");
 

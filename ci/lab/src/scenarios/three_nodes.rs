@@ -3,7 +3,6 @@
 use anyhow::{Context, Result, ensure};
 
 use super::{failover, services};
-use crate::backends::qemu::guest::{self, QemuGuest};
 use crate::cache;
 use crate::context::Lab;
 use crate::harness::fleet::Fleet;
@@ -21,24 +20,11 @@ pub fn three_nodes(lab: &Lab) -> Result<()> {
     failover::hung(lab)
 }
 
-/// Resumes the saved cluster. QEMU must translate its code again, so at first a node may be too slow
-/// even for ARP.
-pub(super) fn resume(fleet: &Fleet) -> Result<Vec<QemuGuest<'_>>> {
-    let mut guests = fleet.start(0..3)?;
-    for address in NODE_ADDRESSES.into_iter().chain([service_cluster::VIP]) {
-        let what = format!("answer of {address}");
-        guest::wait_until_all(&mut guests, &what, install_run::BOOT_TIMEOUT, |_| {
-            Ok(fleet.net.answers_ping(address)?.then_some(()))
-        })?;
-    }
-    Ok(guests)
-}
-
 /// Nobody is pinned: one server has created the cluster, two have joined, and nobody else gets in.
 fn check_formation(lab: &Lab) -> Result<()> {
     let site = LabSite::in_directory(&install_run::ensure_installation(lab)?);
     let fleet = service_cluster::saved_three_nodes(lab, "three-nodes")?;
-    let _guests = resume(&fleet)?;
+    let _guests = service_cluster::resume(&fleet)?;
 
     let serials: Vec<String> = NODE_ADDRESSES
         .iter()
