@@ -36,9 +36,11 @@ const WRITE_INTERVAL: Duration = Duration::from_millis(500);
 /// Runs until it is killed. Prints an empty line once it holds the lock.
 pub fn run(mut args: Args) -> Result<u8> {
     let pid_file = PathBuf::from(args.take_value("-pidfile").context("-pidfile is missing")?);
-    let mut file = File::create(&pid_file)?;
+    // As in QEMU, only the holder of the lock empties the file.
+    let mut file = File::options().create(true).append(true).open(&pid_file)?;
     fcntl_lock(&file, FlockOperation::NonBlockingLockExclusive)
         .context("Could not acquire pid file")?;
+    file.set_len(0)?;
     writeln!(file, "{}", std::process::id())?;
 
     let resume = SigSet::from(RESUME_SIGNAL);

@@ -174,6 +174,20 @@ fn a_locked_guest_neither_starts_nor_is_backed_up_until_it_is_unlocked() {
 }
 
 #[test]
+fn the_loser_of_two_starts_leaves_the_pid_file_alone() {
+    cias_host::needs_root!();
+    let root = GuestNode::new();
+    assert_eq!(root.stdout_of("qm start 100"), "");
+
+    let pid_file = root.path("var/run/qemu-server/100.pid");
+    root.assert_refuses(
+        &format!("kvm -pidfile {}", pid_file.display()),
+        "Could not acquire pid file",
+    );
+    assert_eq!(root.stdout_of("qm status 100"), "status: running\n");
+}
+
+#[test]
 fn vzdump_skips_guests_of_other_nodes_and_mails_only_with_an_address() {
     cias_host::needs_root!();
     let root = GuestNode::new();
