@@ -30,8 +30,9 @@ const EXPORT_CRON: CronEntry = CronEntry {
 pub(crate) struct MaintainInventory {
     site: Site,
     role: MasterRole,
-    /// The Master may change a file right after it was copied, and sends that itself later.
-    has_copied: Cell<bool>,
+    /// The files list the guests, so they may be outdated as soon as they are written or copied.
+    /// That must not fail the step: the Master's cron job updates them.
+    was_applied: Cell<bool>,
 }
 
 impl MaintainInventory {
@@ -39,7 +40,7 @@ impl MaintainInventory {
         Self {
             site: site.clone(),
             role,
-            has_copied: Cell::new(false),
+            was_applied: Cell::new(false),
         }
     }
 
@@ -71,13 +72,13 @@ impl Step for MaintainInventory {
             ));
         }
 
+        if self.was_applied.get() {
+            return Ok(finding);
+        }
         if self.role.is_master() {
             finding
                 .todo
                 .extend(InventoryFiles::of(system, &self.site)?.todo(root));
-            return Ok(finding);
-        }
-        if self.has_copied.get() {
             return Ok(finding);
         }
         if !pmxcfs::is_mounted(root) {
@@ -118,21 +119,20 @@ impl Step for MaintainInventory {
             InventoryFiles::of(system, &self.site)?.write(root)?;
             // Last, because cron may start the job at once, and that writes the same files.
             EXPORT_CRON.write(root)?;
+            self.was_applied.set(true);
             return Ok(Vec::new());
         }
         EXPORT_CRON.write(root)?;
 
         let direction = CopyDirection::From(self.master_address(root)?);
+        self.was_applied.set(true);
         // Only a warning, as in `check`: a missing copy must not stop the setup of a node.
         match copy::copy_files(system, direction) {
             Err(error) if ErrorClass::of(&error) == ErrorClass::Interrupted => Err(error),
             Err(error) => Ok(vec![format!(
                 "{LOCAL_INVENTORY_DIR} is not copied yet: {error:#}"
             )]),
-            Ok(_) => {
-                self.has_copied.set(true);
-                Ok(Vec::new())
-            }
+            Ok(_) => Ok(Vec::new()),
         }
     }
 }

@@ -145,11 +145,13 @@ fn add_others(root: &Sysroot, others: &[(String, Ipv4Addr)]) {
     );
 }
 
-fn apply_step(step: &dyn Step, system: &System) -> usize {
+fn apply_step(site: &Site, role: MasterRole, system: &System) -> usize {
+    let step = MaintainInventory::new(site, role);
     let todo = step.check(system).unwrap().todo;
     assert!(!todo.is_empty());
     assert_eq!(step.apply(system).unwrap(), [""; 0]);
-    assert_eq!(step.check(system).unwrap(), StepFinding::done());
+    let next_run = MaintainInventory::new(site, role);
+    assert_eq!(next_run.check(system).unwrap(), StepFinding::done());
     todo.len()
 }
 
@@ -161,13 +163,7 @@ fn the_founder_writes_both_directories_and_a_node_copies_from_it() {
     let fake = fake_rsync(founder.clone(), &other);
     let system = fake.on(founder.clone());
     // Four links and two files in each of two directories, and the cron job.
-    assert_eq!(
-        apply_step(
-            &MaintainInventory::new(&cluster.1, MasterRole::Founder),
-            &system
-        ),
-        13
-    );
+    assert_eq!(apply_step(&cluster.1, MasterRole::Founder, &system), 13);
     for directory in [LOCAL_INVENTORY_DIR, SHARED_INVENTORY_DIR] {
         assert!(
             founder
@@ -182,13 +178,7 @@ fn the_founder_writes_both_directories_and_a_node_copies_from_it() {
     let founders = Arc::new(Mutex::new(cluster.0));
     let fake = fake_rsync(root.clone(), &founders);
     let system = fake.on(root.clone());
-    assert_eq!(
-        apply_step(
-            &MaintainInventory::new(&cluster.1, MasterRole::NotMaster),
-            &system
-        ),
-        7
-    );
+    assert_eq!(apply_step(&cluster.1, MasterRole::NotMaster, &system), 7);
     assert_eq!(
         root.read_text("/data/cias/cias-network.conf").unwrap(),
         founder.read_text("/data/cias/cias-network.conf").unwrap()
@@ -199,13 +189,7 @@ fn the_founder_writes_both_directories_and_a_node_copies_from_it() {
     let cron = root.path("/etc/cron.d/cias-export");
     let added = std::fs::read_to_string(&cron).unwrap() + "1 1 * * * root /root/pages\n";
     std::fs::write(&cron, added.replace("*/5", "*/9")).unwrap();
-    assert_eq!(
-        apply_step(
-            &MaintainInventory::new(&cluster.1, MasterRole::NotMaster),
-            &system
-        ),
-        1
-    );
+    assert_eq!(apply_step(&cluster.1, MasterRole::NotMaster, &system), 1);
     assert_eq!(std::fs::read_to_string(&cron).unwrap(), added);
 }
 
@@ -246,6 +230,35 @@ fn a_file_that_the_master_changes_after_the_copy_does_not_fail_the_step() {
 }
 
 #[test]
+fn a_file_that_the_master_changes_during_the_copy_is_only_a_warning() {
+    let node = founding_master();
+    let fake = Fake::default().answers("rsync", |_| Output {
+        stdout: ">fcst...... pve_master_vmid.conf\n".to_owned(),
+        ..Output::default()
+    });
+    let system = fake.on(with_guest(&node));
+    let step = MaintainInventory::new(&node.1, MasterRole::NotMaster);
+
+    assert!(step.apply(&system).unwrap()[0].contains("is not copied yet"));
+    assert_eq!(step.check(&system).unwrap(), StepFinding::done());
+}
+
+#[test]
+fn a_guest_that_is_destroyed_meanwhile_does_not_fail_the_masters_step() {
+    let master = founding_master();
+    let fake = Fake::default().fails("ethtool", 71, "no");
+    let system = fake.on(with_guest(&master));
+    let new_step = || MaintainInventory::new(&master.1, MasterRole::Founder);
+
+    let step = new_step();
+    step.apply(&system).unwrap();
+    std::fs::write(system.root.path("/etc/pve/.vmlist"), "{\"ids\": {}}").unwrap();
+
+    assert_eq!(step.check(&system).unwrap(), StepFinding::done());
+    assert_eq!(new_step().check(&system).unwrap().todo.len(), 2);
+}
+
+#[test]
 fn a_node_that_joins_before_the_master_has_its_files_keeps_no_warning() {
     let node = founding_master();
     let root = with_guest(&node);
@@ -272,7 +285,8 @@ fn an_unreachable_master_is_only_a_warning() {
     let step = MaintainInventory::new(&cluster.1, MasterRole::NotMaster);
     assert!(step.check(&system).unwrap().warnings[0].contains("No route to host"));
     assert!(step.apply(&system).unwrap()[0].contains("No route to host"));
-    let done = step.check(&system).unwrap();
+    let next_run = MaintainInventory::new(&cluster.1, MasterRole::NotMaster);
+    let done = next_run.check(&system).unwrap();
     assert_eq!((done.todo.len(), done.warnings.len()), (0, 1));
 }
 
@@ -433,7 +447,11 @@ fn a_shared_file_without_a_copy_does_not_hold_up_a_boot_and_is_written_again() {
     let cluster = founding_master();
     let root = with_guest(&cluster);
     let step = MaintainInventory::new(&cluster.1, MasterRole::Founder);
-    apply_step(&step, &Fake::default().on(root.clone()));
+    apply_step(
+        &cluster.1,
+        MasterRole::Founder,
+        &Fake::default().on(root.clone()),
+    );
     let path = "/mnt/mfs/cias/cias-network.conf";
     let whole = root.read_text(path).unwrap();
 
