@@ -7,7 +7,9 @@ use anyhow::{Context, Result};
 use cias_host::runner::{Command, HostRunner, Runner};
 use nix::unistd::Pid;
 
+/// A container that hangs keeps all its mounts. If one is gone, the container is only slow to end.
 const ABORT_SCRIPT: &str = "mount -t fusectl fusectl /sys/fs/fuse/connections
+    for number; do [ -d /sys/fs/fuse/connections/$number ] || exit 0; done
     for number; do echo 1 >/sys/fs/fuse/connections/$number/abort; done";
 
 /// The kernel's numbers of the FUSE mounts that a process sees.
