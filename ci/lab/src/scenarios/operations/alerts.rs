@@ -15,6 +15,9 @@ pub(super) const FAIL_SMART: &str = r"printf '%s\n' '#!/bin/sh' '[ $4 != /dev/xv
 
 const IS_SMART_RECORDED: &str = "grep -s smart:xvdb /var/lib/cias/mailed-problems.json";
 
+const HAS_TRIED_ALL_ALERTS: &str =
+    r#"grep -F '"gathered":[]' /run/cias/alerts.json | grep -v '"delivery":"under'"#;
+
 pub(crate) fn run(rack: &mut Rack) -> Result<()> {
     rack.create_guest(2, 101, GuestDisks::Shared)?;
     rack.create_guest(2, 102, GuestDisks::Local)?;
@@ -54,6 +57,8 @@ fn outage_of_the_relay_repeats_nothing(rack: &Rack) -> Result<()> {
         2,
         r#"grep -E '"delivery":"(refused|stuck)"' /run/cias/alerts.json"#,
     )?;
+    // On a busy machine, those messages may have been about another problem.
+    rack.wait_on_each(HAS_TRIED_ALL_ALERTS)?;
 
     rack.wait_on_each(&format!("iptables -w -D {MAIL_RULE}"))?;
     rack.wait_on_each("postqueue -f; mailq | grep empty")?;
