@@ -264,6 +264,19 @@ pub(crate) fn wait_until_services_up(
     Ok(())
 }
 
+/// Resumes the saved cluster. QEMU must translate its code again, so at first a node may be too slow
+/// even for ARP.
+pub(crate) fn resume(fleet: &Fleet) -> Result<Vec<QemuGuest<'_>>> {
+    let mut guests = fleet.start(0..3)?;
+    for address in NODE_ADDRESSES.into_iter().chain([VIP]) {
+        let what = format!("answer of {address}");
+        guest::wait_until_all(&mut guests, &what, BOOT_TIMEOUT, |_| {
+            Ok(fleet.net.answers_ping(address)?.then_some(()))
+        })?;
+    }
+    Ok(guests)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -320,17 +333,4 @@ mod tests {
             "{text}"
         );
     }
-}
-
-/// Resumes the saved cluster. QEMU must translate its code again, so at first a node may be too slow
-/// even for ARP.
-pub(crate) fn resume(fleet: &Fleet) -> Result<Vec<QemuGuest<'_>>> {
-    let mut guests = fleet.start(0..3)?;
-    for address in NODE_ADDRESSES.into_iter().chain([VIP]) {
-        let what = format!("answer of {address}");
-        guest::wait_until_all(&mut guests, &what, BOOT_TIMEOUT, |_| {
-            Ok(fleet.net.answers_ping(address)?.then_some(()))
-        })?;
-    }
-    Ok(guests)
 }
