@@ -64,7 +64,7 @@ impl OtherChunkservers {
 }
 
 /// Returns once every chunk of this node has a copy on a node that is not in maintenance, or
-/// refuses. Returns true if copies had to be made. The disks then stay drained until
+/// refuses. Returns true if that needs the drain. The disks then stay drained until
 /// [`end_drain`], or `MooseFS` would delete the copies beyond a file's goal again.
 pub(crate) fn ensure_copied(local_node: &LocalNode) -> Result<bool> {
     let root = local_node.root;
