@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{ErrorKind, Read};
+use std::os::unix::fs::MetadataExt;
 use std::time::Duration;
 
 use anyhow::Result;
@@ -16,6 +17,9 @@ use cias_status_page::readings::READINGS_DIR;
 use super::{NotifyChannel, SendOutcome, mail, queue};
 
 const POSTFIX_SPOOL: &str = "/var/spool/postfix";
+
+/// postfix makes a queue file executable once it is complete.
+const COMPLETE_MAIL_BIT: u32 = 0o100;
 
 /// Where postfix logs without systemd.
 const MAIL_LOG: &str = "/var/log/mail.log";
@@ -83,11 +87,22 @@ fn waiting_files(root: &Sysroot, channel: NotifyChannel) -> Result<BTreeMap<Stri
     paths.retain(|name, _| name.ends_with(&suffix) && !name.starts_with('.'));
 
     if channel == NotifyChannel::Mail {
-        for queue in ["maildrop", "incoming", "active", "deferred"] {
+        for queue in ["maildrop", "incoming"] {
+            add_queue_files(root, &format!("{POSTFIX_SPOOL}/{queue}"), &mut paths)?;
+        }
+        paths.retain(|_, path| !is_unfinished_mail(root, path));
+        for queue in ["active", "deferred"] {
             add_queue_files(root, &format!("{POSTFIX_SPOOL}/{queue}"), &mut paths)?;
         }
     }
     Ok(paths)
+}
+
+/// A power cut can leave an unfinished mail in the spool, which postfix neither sends nor lists.
+fn is_unfinished_mail(root: &Sysroot, path: &str) -> bool {
+    let metadata = root.path(path).metadata();
+    path.starts_with(POSTFIX_SPOOL)
+        && metadata.is_ok_and(|file| file.mode() & COMPLETE_MAIL_BIT == 0)
 }
 
 /// postfix spreads some queues over directories whose names have one letter.
@@ -148,5 +163,29 @@ pub(super) fn record_outcome(root: &Sysroot, channel: NotifyChannel, outcome: &S
     };
     if let Err(error) = recorded {
         logging::record_warning(&format!("{error:#}"));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use cias_host::testing::Tree;
+
+    use super::*;
+
+    #[test]
+    fn a_mail_that_was_never_finished_does_not_wait() {
+        let tree = Tree::from_text("/var/spool/postfix/maildrop/\n/var/spool/postfix/incoming/\n");
+        let root = tree.root();
+        for (file, mode) in [
+            ("maildrop/A1", 0o644),
+            ("maildrop/B2", 0o744),
+            ("incoming/C3", 0o600),
+            ("incoming/D4", 0o700),
+        ] {
+            files::write(&root.path(&format!("{POSTFIX_SPOOL}/{file}")), "x", mode).unwrap();
+        }
+
+        let waiting = waiting_messages(&root, NotifyChannel::Mail).unwrap();
+        assert_eq!(Vec::from_iter(waiting), ["B2", "D4"]);
     }
 }
