@@ -430,7 +430,7 @@ impl Runner for Server<'_> {
             ["systemctl", "is-active", unit] => {
                 output.code = (!world.running_units.contains(*unit)).into();
             }
-            ["systemctl", verb, unit] => world.systemctl(verb, unit)?,
+            ["systemctl", verb, .., unit] => world.systemctl(verb, unit)?,
             ["ceph", "--conf", _, words @ ..] => {
                 world.require_quorum()?;
                 output.stdout = self.ceph(world, words).to_string();

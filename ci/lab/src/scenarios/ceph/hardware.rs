@@ -124,6 +124,13 @@ pub(super) fn kill_disk(cluster: &mut CephCluster) -> Result<()> {
 
 pub(super) fn replace_disk(cluster: &mut CephCluster) -> Result<()> {
     let rack = &cluster.rack;
+    // These attempts use up the three starts that systemd allows, but do not mark the unit as
+    // failed. The new OSD gets the same id, and so the same unit.
+    rack.servers[DISK_SERVER].run(&format!(
+        "unit=ceph-osd@{OSD_ID} && systemctl stop $unit && systemctl reset-failed $unit \
+         && for attempt in 1 2 3; do systemctl start $unit; systemctl stop $unit; done \
+         && ! systemctl is-failed $unit"
+    ))?;
     rack.run_and_show(
         DISK_SERVER,
         &format!("cias disk remove osd.{OSD_ID} --yes"),

@@ -126,12 +126,12 @@ fn control(system: &System, unit: &str, action: ServiceAction) -> Result<()> {
     Ok(())
 }
 
-/// After a few failures, systemd refuses for half an hour to start a unit of Ceph, even for a new
+/// After a few starts, systemd refuses for half an hour to start a unit of Ceph, even for a new
 /// daemon of that name. The reset fails for a unit that is not loaded, which is harmless.
 fn forget_failures(system: &System, unit: &str) -> Result<()> {
-    system
-        .runner
-        .output(&Command::new("systemctl").args(["reset-failed", unit]))?;
+    // Without `--all`, a pattern misses the stopped units, whose earlier starts still count.
+    let reset = Command::new("systemctl").args(["reset-failed", "--all", unit]);
+    system.runner.output(&reset)?;
     Ok(())
 }
 

@@ -67,6 +67,7 @@ pub(super) const ROWS: &[ProgramSpec] = &[
             "is-active",
             "is-failed",
             "list-units",
+            "--all",
             "--no-block",
             "--state",
             "--type",
