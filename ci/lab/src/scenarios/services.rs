@@ -54,7 +54,7 @@ pub(crate) fn one_node(lab: &Lab) -> Result<()> {
     let fleet = Fleet::new(
         lab,
         "services-one-node",
-        &service_cluster::template(lab)?,
+        &service_cluster::template(lab)?.in_slow_motion(),
         1,
     )?;
 

@@ -5,6 +5,7 @@ use anyhow::Result;
 use toml_edit::value;
 
 use super::{add_gateway, fixtures};
+use crate::backends::qemu::slow_motion::SlowMotion;
 use crate::base::ImageVariant;
 use crate::context::{Lab, Scenario};
 use crate::harness::install_run::{BOOT_TIMEOUT, InstallRun};
@@ -35,6 +36,7 @@ fn run(lab: &Lab) -> Result<()> {
     let mut run = InstallRun::from_site(lab, SCENARIO.name, FOUNDER_SERIAL, site)?;
     run.machine.memory_mib = SERVICES_MEMORY_MIB;
     run.install()?;
+    run.machine.slow_motion = Some(SlowMotion::for_this_host());
     let mut guest = run.start()?;
     let node = run.node();
     guest.wait_until("the start of the gateway VM", BOOT_TIMEOUT, |_| {
