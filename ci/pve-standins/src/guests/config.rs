@@ -49,6 +49,13 @@ impl VmConfig {
             .map(|(key, value)| Drive::new(key, value))
     }
 
+    /// Whether `vzdump` saves this drive. Without OVMF, it leaves out the EFI disk.
+    pub fn is_backed_up(&self, drive: &Drive) -> bool {
+        let has_ovmf = self.values.get("bios").is_some_and(|bios| bios == "ovmf");
+        let is_unused_efi_disk = drive.key == "efidisk0" && !has_ovmf;
+        !drive.is_cdrom() && !drive.is_excluded_from_backup() && !is_unused_efi_disk
+    }
+
     /// The root file system and the mount points of an LXC container.
     pub fn mount_points(&self) -> impl Iterator<Item = Drive<'_>> {
         let root = self.values.get("rootfs").map(|value| ("rootfs", &**value));

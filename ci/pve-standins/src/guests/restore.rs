@@ -211,6 +211,10 @@ impl RestoreJob {
                 config.comment_out(drive.key);
                 continue;
             }
+            // The real program keeps the line of any other disk that the archive lacks.
+            if !archived.is_backed_up(&drive) {
+                continue;
+            }
 
             self.free_replaced_disk(drive.key)?;
             let name = format!("drive-{}", drive.key);

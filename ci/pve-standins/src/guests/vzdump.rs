@@ -333,10 +333,7 @@ pub fn write_vma(host: &Host, guest: &Guest, path: &Path) -> Result<()> {
     let mut text = config.to_string();
     let mut devices = Vec::new();
     let mut disks = Vec::new();
-    for drive in config
-        .drives()
-        .filter(|drive| !drive.is_cdrom() && !drive.is_excluded_from_backup())
-    {
+    for drive in config.drives().filter(|drive| config.is_backed_up(drive)) {
         let disk = File::open(pvesm::volume_path(host, drive.volume)?)
             .with_context(|| format!("no such volume '{}'", drive.volume))?;
         let name = format!("drive-{}", drive.key);

@@ -7,6 +7,15 @@ use cias_platform::guests::config::GuestConfig;
 use cias_platform::guests::settings::{current_lines, parse_setting_line};
 use cias_platform::guests::volume::{Volume, VolumeRole};
 
+/// The keys that describe a task, a snapshot or a hibernation, none of which outlasts a restore.
+const OBSOLETE_VM_KEYS: [&str; 5] = [
+    "lock",
+    "parent",
+    "runningcpu",
+    "runningmachine",
+    "running-nets-host-mtu",
+];
+
 /// A restored VM's configuration.
 #[derive(Debug, Default)]
 pub(crate) struct MergedConfig {
@@ -38,7 +47,7 @@ pub(crate) fn merge_vm(
         let key = parse_setting_line(line).map_or("", |(key, _)| key);
         // Only Proxmox VE 9 makes base images again when it restores a template.
         let is_former_template = key == "template" && !restored.is_template;
-        if ["lock", "parent"].contains(&key) || is_former_template || key.starts_with("unused") {
+        if OBSOLETE_VM_KEYS.contains(&key) || is_former_template || key.starts_with("unused") {
             continue;
         }
         let Some(disk) = current
@@ -49,7 +58,13 @@ pub(crate) fn merge_vm(
             continue;
         };
 
-        if !is_lost(disk) {
+        if key == "vmstate" {
+            // Resuming with this memory would corrupt the file systems on the older disks.
+            merged.notes.push(format!(
+                "it was hibernated, and will boot afresh: its saved memory ({}) is detached",
+                disk.name
+            ));
+        } else if !is_lost(disk) {
             merged
                 .notes
                 .push(format!("{key} keeps its current disk {}", disk.name));
@@ -270,6 +285,22 @@ mod tests {
             );
             assert_eq!(merged.text, restored);
         }
+    }
+
+    #[test]
+    fn a_hibernated_vm_does_not_resume_on_an_older_disk() {
+        let parse =
+            |text| GuestConfig::parse(cias_platform::guests::GuestKind::Vm, 9, text, &[].into());
+        let current = "lock: suspended\nrunningcpu: kvm64\nrunningmachine: pc-i440fx-10.0+pve0\n\
+                       scsi0: local-lvm:vm-9-disk-1\nvmstate: a_mfs:9/vm-9-state-suspend.raw\n";
+        let restored = "scsi0: local-lvm:vm-9-disk-0\n";
+        let is_lost = |volume: &Volume| volume.key == "scsi0";
+
+        let merged = merge_vm(current, &parse(current), None, &parse(restored), &is_lost);
+
+        assert_eq!(merged.text, restored);
+        assert!(merged.notes[0].contains("a_mfs:9/vm-9-state-suspend.raw"));
+        assert!(merged.needless_copies.is_empty());
     }
 
     #[test]

@@ -11,6 +11,7 @@ use cias_host::runner::Output;
 use cias_host::system::{Sysroot, System};
 use cias_platform::guests::commands::{self, RestoreOptions};
 use cias_platform::guests::config::GuestConfig;
+use cias_platform::guests::settings::GuestSettings;
 use cias_platform::guests::volume::{LOCAL_STORAGE_PATH, Volume, VolumeRole};
 use cias_platform::guests::{GuestKind, archive_link, config};
 use cias_platform::pmxcfs::write_shared;
@@ -260,13 +261,14 @@ impl GuestRestore<'_> {
             return Ok(reattach::mount_points_without_data(guest, &restored));
         }
 
-        let merged = reattach::merge_vm(
-            text,
-            guest,
-            archived,
-            &GuestConfig::read(root, &file)?,
-            self.is_lost,
-        );
+        let mut restored = GuestConfig::read(root, &file)?;
+        // Without OVMF, `vzdump` leaves out the EFI disk. `qmrestore` still keeps its line, which
+        // then names a missing volume, or the copy of another disk.
+        if GuestSettings::read(root, guest.kind, &file)?.get("bios") != Some("ovmf") {
+            restored.volumes.retain(|volume| volume.key != "efidisk0");
+        }
+
+        let merged = reattach::merge_vm(text, guest, archived, &restored, self.is_lost);
         write_shared(&root.path(&file), files::encode_lossless(&merged.text))?;
         for copy in &merged.needless_copies {
             files::remove(&root.path(copy))?;

@@ -128,6 +128,33 @@ fn guests_are_restored_onto_zfs_and_keep_their_current_settings() {
 }
 
 #[test]
+fn an_efi_disk_that_the_archive_lacks_is_detached() {
+    let efi_disk = "efidisk0: local-lvm:vm-101-disk-1\n";
+    let note = "efidisk0 (local-lvm:vm-101-disk-1) is NOT IN THE ARCHIVE, and is detached";
+    for (bios, attached, notes) in [
+        ("", "", vec![note]),
+        ("bios: seabios\n", "", vec![note]),
+        ("bios: ovmf\n", efi_disk, vec![]),
+    ] {
+        let text = format!("{VM}{bios}{efi_disk}");
+        let tree = cluster_with_taken_guest(GuestKind::Vm, &text);
+        let root = tree.root();
+        let file = || GuestKind::Vm.config_file("b", 101);
+        let fake = Pve9Fake::default()
+            .prints("vma config", &text)
+            .does("qmrestore", move || put(&root, &file(), &text));
+
+        let archive = restore(&tree.root(), &fake, GuestKind::Vm, &Volume::is_local).unwrap();
+
+        assert_eq!(archive.notes, notes);
+        assert_eq!(
+            tree.root().read_text(&file()).unwrap(),
+            format!("{VM}{bios}{attached}")
+        );
+    }
+}
+
+#[test]
 fn mount_points_that_the_archive_lacks_are_named() {
     let archived = format!(
         "{CONTAINER}mp0: local-lvm:vm-101-disk-1,mp=/a,backup=1\nmp1: local-lvm:vm-101-disk-2,mp=/b\n"

@@ -281,7 +281,7 @@ fn create_vms_of_pve9(rack: &Rack) -> Result<()> {
         "mkdir -p {/var/lib/vz,/mnt/mfs/a}/images/117 && cd /var/lib/vz/images/117 \
          && echo efidisk0 >vm-117-disk-0.raw && echo tpmstate0 >vm-117-disk-1.raw \
          && echo virtio0 >/mnt/mfs/a/images/117/vm-117-disk-0.raw \
-         && printf '%s\\n' 'name: windows' 'memory: 32' 'onboot: 1' 'efidisk0: local:117/vm-117-disk-0.raw,efitype=4m' \
+         && printf '%s\\n' 'name: windows' 'memory: 32' 'onboot: 1' 'bios: ovmf' 'efidisk0: local:117/vm-117-disk-0.raw,efitype=4m' \
          'tpmstate0: local:117/vm-117-disk-1.raw,version=v2.0' 'virtio0: a_mfs:117/vm-117-disk-0.raw' \
          'ide2: a_mfs:117/vm-117-cloudinit.raw,media=cdrom' >/etc/pve/local/qemu-server/117.conf",
     )?;

@@ -10,7 +10,7 @@ fn a_machine_and_a_container_come_back_from_their_newest_archives() {
     let run = |line: &str| output_of(&lab, "node1", line);
     let images = "var/lib/vz/images";
 
-    run("qm create 101 -virtio0 local:0.001 -efidisk0 local:0.001");
+    run("qm create 101 -virtio0 local:0.001 -bios ovmf -efidisk0 local:0.001");
     run("pct create 102 none -rootfs local:0.001 -hostname web");
     lab.write(
         "node1",
