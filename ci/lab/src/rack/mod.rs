@@ -10,6 +10,7 @@ mod gateway;
 mod guests;
 mod guide;
 mod ha;
+mod host_report;
 pub mod image;
 mod master;
 mod network;
@@ -446,6 +447,7 @@ impl<'n> Rack<'n> {
             for server in &self.servers {
                 server.print_ends_of_logs();
             }
+            host_report::print(&self.directory());
         })
     }
 
