@@ -14,7 +14,7 @@ use super::request::{self, RevertStep};
 use super::{moving, older_release};
 use crate::cluster::peers;
 use crate::master::guests::set_aside::{self, SetAsideCopy};
-use crate::master::guests::{archive, executor};
+use crate::master::guests::{archive, executor, hibernation};
 
 /// Lists the copies that were set aside.
 pub(crate) fn list(local_node: &LocalNode) -> Result<OperationReport> {
@@ -178,6 +178,12 @@ fn plan_revert(local_node: &LocalNode, copy: &SetAsideCopy) -> Result<OperationR
         .iter()
         .map(|file| format!("{} on {} becomes {}", file.kept, copy.node, file.original));
     let mut plan = OperationReport::from_steps(renames);
+    if let Some(memory) = hibernation::stale_memory(&copy.guest(local_node.root)?) {
+        plan.steps.push(format!(
+            "the copy was hibernated, and will boot afresh, because its shared volumes may have changed: its saved memory ({}) is detached",
+            memory.name
+        ));
+    }
     plan.steps.push(format!(
         "guest {} starts on {}, with the settings that it had there",
         copy.id, copy.node

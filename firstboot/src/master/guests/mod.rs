@@ -25,6 +25,7 @@ mod guest_sync;
 pub(crate) mod ha_manager;
 pub(crate) mod ha_resources;
 mod hand_over;
+pub(crate) mod hibernation;
 pub(crate) mod inventory;
 mod local_disk;
 pub(crate) mod migration_target;

@@ -7,14 +7,7 @@ use cias_platform::guests::config::GuestConfig;
 use cias_platform::guests::settings::{current_lines, parse_setting_line};
 use cias_platform::guests::volume::{Volume, VolumeRole};
 
-/// The keys that describe a task, a snapshot or a hibernation, none of which outlasts a restore.
-const OBSOLETE_VM_KEYS: [&str; 5] = [
-    "lock",
-    "parent",
-    "runningcpu",
-    "runningmachine",
-    "running-nets-host-mtu",
-];
+use super::hibernation;
 
 /// A restored VM's configuration.
 #[derive(Debug, Default)]
@@ -47,7 +40,9 @@ pub(crate) fn merge_vm(
         let key = parse_setting_line(line).map_or("", |(key, _)| key);
         // Only Proxmox VE 9 makes base images again when it restores a template.
         let is_former_template = key == "template" && !restored.is_template;
-        if OBSOLETE_VM_KEYS.contains(&key) || is_former_template || key.starts_with("unused") {
+        // No lock, hibernation or snapshot outlasts a restore.
+        let is_obsolete = hibernation::OTHER_KEYS.contains(&key) || key == "parent";
+        if is_obsolete || is_former_template || key.starts_with("unused") {
             continue;
         }
         let Some(disk) = current
@@ -58,7 +53,7 @@ pub(crate) fn merge_vm(
             continue;
         };
 
-        if key == "vmstate" {
+        if key == hibernation::MEMORY_KEY {
             // Resuming with this memory would corrupt the file systems on the older disks.
             merged.notes.push(format!(
                 "it was hibernated, and will boot afresh: its saved memory ({}) is detached",

@@ -22,7 +22,7 @@ use cias_platform::pmxcfs::cias::SET_ASIDE_DIR;
 use nix::fcntl::Flock;
 use serde::{Deserialize, Serialize};
 
-use super::local_disk;
+use super::{hibernation, local_disk};
 
 /// A disk or a container's directory that was renamed, as [`local_disk`] calls it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -466,11 +466,13 @@ impl SetAsideCopy {
             }
         }
 
-        for disk in self.guest(root)?.volumes_with_role(VolumeRole::Disk) {
+        let guest = self.guest(root)?;
+        let stale_memory = hibernation::stale_memory(&guest);
+        for disk in guest.volumes_with_role(VolumeRole::Disk) {
             let Some(path) = &disk.path else { continue };
             let is_renamed = self.files.iter().any(|file| file.original == *path);
             ensure!(
-                is_renamed || root.exists(path),
+                is_renamed || stale_memory == Some(disk) || root.exists(path),
                 "{path}, the copy's {}, does not exist any more",
                 disk.key
             );
@@ -486,12 +488,17 @@ impl SetAsideCopy {
             bail!("guest {} belongs to {owner}", self.id);
         }
         self.ensure_usable(system)?;
+        let text = if hibernation::stale_memory(&self.guest(root)?).is_some() {
+            hibernation::without_saved_memory(&self.config)
+        } else {
+            self.config.clone()
+        };
 
         self.rename_disks_back(system)?;
 
         cias_platform::pmxcfs::write_shared(
             &root.path(&self.kind.config_file(&self.node, self.id)),
-            files::encode_lossless(&self.config),
+            files::encode_lossless(&text),
         )?;
         files::remove(&root.path(&record_file(&self.name)))?;
         durability::sync_pmxcfs(root)

@@ -478,3 +478,33 @@ fn a_vm_has_no_owner_only_if_all_nodes_could_be_read() {
     put(&root, "/etc/pve/nodes/z/qemu-server", "no directory");
     config::vm_owner(&root, 999).unwrap_err();
 }
+
+/// The configuration after a revert to a copy that had the configuration `text`.
+fn config_after_revert(text: &str) -> String {
+    let tree = cluster();
+    let root = tree.root();
+    set_up_returning_node(&root);
+    put(&root, &config::set_aside_vm_file("a", 101), text);
+    let copy = retire_leftover(&root).unwrap();
+    std::fs::remove_file(root.path(&config::vm_config_file("b", 101))).unwrap();
+
+    copy.reinstate(&Fake::default().on(tree.root())).unwrap();
+    root.read_text(&config::vm_config_file("a", 101)).unwrap()
+}
+
+#[test]
+fn a_hibernated_copy_resumes_only_if_it_shares_nothing() {
+    let hibernated = |memory: &str, rest: &str| {
+        format!("lock: suspended\nrunningmachine: pc-i440fx-10.0+pve0\nvmstate: {memory}\n{rest}")
+    };
+    let local_disk = "virtio0: local:101/vm-101-disk-1.raw\n";
+
+    let all_local = hibernated("local:101/state.raw", local_disk);
+    assert_eq!(config_after_revert(&all_local), all_local);
+
+    let with_shared_disk = hibernated("local:101/state.raw", GUEST);
+    assert_eq!(config_after_revert(&with_shared_disk), GUEST);
+
+    let with_shared_memory = hibernated("a_mfs:101/deleted.raw", local_disk);
+    assert_eq!(config_after_revert(&with_shared_memory), local_disk);
+}
