@@ -162,6 +162,10 @@ fn a_late_end_of_a_write_is_replayed() -> Result<()> {
     let request = [2, 0, 1, inode, 0, 0].map(u32::to_be_bytes);
     writer.send(WRITE_CHUNK_END, request.as_flattened())?;
     writer.answer_to(WRITE_CHUNK_END)?;
+    // The server answers before this kind of change is in the log.
+    wait_until("the logged end of the write", || {
+        recent_changes(node).contains("|UNLOCK(1)")
+    })?;
     crash_and_replay(node)
 }
 
