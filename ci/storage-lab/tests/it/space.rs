@@ -213,11 +213,21 @@ fn a_new_cluster_shows_its_size_and_what_other_files_take() -> Result<()> {
 
 #[test]
 fn writers_go_on_without_a_disk_that_hangs() -> Result<()> {
+    hang_disk_of_node_1(1)
+}
+
+/// A write goes to the writer's own chunkserver first, so here the last one in its chain hangs.
+#[test]
+fn writers_go_on_when_another_nodes_disk_hangs() -> Result<()> {
+    hang_disk_of_node_1(0)
+}
+
+fn hang_disk_of_node_1(writer_node: usize) -> Result<()> {
     let Some(plan) = crate::plan(2) else {
         return Ok(());
     };
     let cluster = plan.setting(Chunkserver, "HDD_HANG_TIMEOUT = 4").start()?;
-    let node = cluster.node(0);
+    let node = cluster.node(writer_node);
     let image = node.mount().join("disk.raw");
     let guest = Guest::start(&node, &image, Workload::Overwrites, 1)?;
     guest.wait_for_flushes(3)?;
@@ -230,7 +240,8 @@ fn writers_go_on_without_a_disk_that_hangs() -> Result<()> {
 
     cluster.node(1).thaw_data_disk()?;
     cluster.wait_for_chunkservers(2)?;
-    record.check(&cluster.node(1), &cluster.node(1).mount().join("disk.raw"))
+    let reader = cluster.node(1 - writer_node);
+    record.check(&reader, &reader.mount().join("disk.raw"))
 }
 
 #[test]
