@@ -70,12 +70,27 @@ fn outage_of_the_relay_repeats_nothing(rack: &Rack) -> Result<()> {
 }
 
 fn hung_corosync_is_reported(rack: &Rack) -> Result<()> {
-    let pid = rack.servers[2].run(rack.shell().print_corosync_pid)?;
-    rack.servers[2].run(&format!("kill -STOP {pid}"))?;
-    rack.wait_for_mail(&["[no-quorum@pve-rack-a-1-2] failed"])?;
-    rack.note("a corosync that hangs is reported");
-    rack.servers[2].run(&format!("kill -CONT {pid}"))?;
-    rack.wait_for_mail(&["[no-quorum@pve-rack-a-1-2] resolved"])
+    let index = node_without_ha_watchdog(rack)?;
+    let server = &rack.servers[index];
+    let name = NODE_NAMES[index];
+    let pid = server.run(rack.shell().print_corosync_pid)?;
+    server.run(&format!("kill -STOP {pid}"))?;
+    rack.wait_for_mail(&[&format!("[no-quorum@{name}] failed")])?;
+    rack.note(&format!("the corosync that hangs on {name} is reported"));
+    server.run(&format!("kill -CONT {pid}"))?;
+    rack.wait_for_mail(&[&format!("[no-quorum@{name}] resolved")])
+}
+
+/// A node that is not reset when its corosync hangs. Node 0 runs an HA guest, and any node may have
+/// become ha-manager's master.
+fn node_without_ha_watchdog(rack: &Rack) -> Result<usize> {
+    if rack.platform == Platform::Pve9 {
+        let master = rack.retry(|| rack.servers[0].run("ha-manager status | grep '^master '"))?;
+        if master.contains(NODE_NAMES[2]) {
+            return Ok(1);
+        }
+    }
+    Ok(2)
 }
 
 /// The record stands for the twelve hours that an earlier collector has counted.
