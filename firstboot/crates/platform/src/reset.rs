@@ -31,10 +31,12 @@ mod tests {
     #[test]
     fn a_reset_waits_for_corosync_to_leave_but_not_for_ever() {
         let leaves_slowly = "sub { sleep 1; unlink qq($ARGV[0]/$$/cmdline) }";
+        // Perl defers a signal that arrives just before a system call until that call returns.
+        let wait_for_eof = "1 until select(my $stdin = chr 1, undef, undef, 0.1) > 0";
         for (on_quit, has_left) in [(leaves_slowly, true), ("'IGNORE'", false)] {
             let tree = quorate_member();
             let root = tree.root();
-            let script = format!("$SIG{{QUIT}} = {on_quit}; $| = 1; print 1; <STDIN>");
+            let script = format!("$SIG{{QUIT}} = {on_quit}; $| = 1; print 1; {wait_for_eof}");
             let mut corosync = process::Command::new("perl")
                 .args(["-e", &script])
                 .arg(root.path("/proc"))
