@@ -357,9 +357,10 @@ impl MoveExecutor<'_> {
             ended.failure.get_or_insert(why);
         }
 
+        // A restore without notes was interrupted after its disks had been written.
+        let is_restore_unfinished = planned.method.is_restore() && record.notes.is_none();
         if !control::is_running(system, kind, id)? {
-            // A restore without notes was interrupted after its disks had been written.
-            if planned.method.is_restore() && record.notes.is_none() {
+            if is_restore_unfinished {
                 notes = self.with_restore(record, |restore| {
                     restore.finish().context("finishing its restore")
                 })?;
@@ -367,6 +368,11 @@ impl MoveExecutor<'_> {
             if !ha::ha_manager_guests(root)?.contains(&id) {
                 notes.extend(self.start(planned)?);
             }
+        } else if is_restore_unfinished {
+            notes.push(
+                "it was started before its restore was finished, and may have THE ARCHIVE'S \
+                 SETTINGS and copies of its shared disks: check both, and look for its current disks \
+                 among the unused ones".to_owned());
         }
 
         ended.notes = Some(notes);

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use cias_platform::guests::config::GuestConfig;
-use cias_platform::guests::settings::{current_lines, parse_setting_line};
+use cias_platform::guests::settings::{current_lines, is_true, parse_setting_line};
 use cias_platform::guests::volume::{Volume, VolumeRole};
 
 use super::hibernation;
@@ -20,7 +20,7 @@ pub(crate) struct MergedConfig {
 }
 
 /// Returns the configuration `current`, whose file contains `text`, with the disks of `restored` in
-/// place of the lost ones. Snapshots are left out, because an archive has none.
+/// place of the lost ones. An archive has no snapshots, so they stay only if they are intact.
 ///
 /// `archived` is the configuration in the archive. Without it, disks are matched by their keys
 /// alone, and no restored file counts as needless.
@@ -34,14 +34,16 @@ pub(crate) fn merge_vm(
     let mut merged = MergedConfig::default();
     let mut lines = Vec::new();
     let mut attached = BTreeSet::new();
+    let keeps_snapshots = has_intact_snapshots(current, is_lost);
 
     // Keep the current settings, and replace each lost disk.
     for line in current_lines(text).filter(|line| !line.is_empty()) {
         let key = parse_setting_line(line).map_or("", |(key, _)| key);
         // Only Proxmox VE 9 makes base images again when it restores a template.
         let is_former_template = key == "template" && !restored.is_template;
-        // No lock, hibernation or snapshot outlasts a restore.
-        let is_obsolete = hibernation::OTHER_KEYS.contains(&key) || key == "parent";
+        // No lock or hibernation outlasts a restore.
+        let is_obsolete =
+            hibernation::OTHER_KEYS.contains(&key) || (key == "parent" && !keeps_snapshots);
         if is_obsolete || is_former_template || key.starts_with("unused") {
             continue;
         }
@@ -111,8 +113,25 @@ pub(crate) fn merge_vm(
     let unused = unused.difference(&attached).enumerate();
     lines.extend(unused.map(|(number, name)| format!("unused{number}: {name}")));
 
+    if keeps_snapshots {
+        let snapshots = text.lines().skip(current_lines(text).count());
+        lines.push(String::new());
+        lines.extend(snapshots.map(str::to_owned));
+    }
+
     merged.text = lines.join("\n") + "\n";
     merged
+}
+
+/// Whether the VM has snapshots, and has lost neither a disk nor the memory that they have saved.
+fn has_intact_snapshots(guest: &GuestConfig, is_lost: &dyn Fn(&Volume) -> bool) -> bool {
+    let mut needed = guest
+        .volumes
+        .iter()
+        .filter(|volume| volume.key != hibernation::MEMORY_KEY)
+        .chain(&guest.snapshot_volumes)
+        .filter(|volume| volume.role == VolumeRole::Disk);
+    guest.has_snapshots && !needed.any(is_lost)
 }
 
 /// Is `copy` the archive's version of a disk that the guest still has?
@@ -223,6 +242,7 @@ pub(crate) fn mount_points_without_data(
     current: &GuestConfig,
     restored: &GuestConfig,
 ) -> Vec<String> {
+    let asks_for_backup = |option: &String| option.strip_prefix("backup=").is_some_and(is_true);
     let mut notes = Vec::new();
     for Volume { key, name, .. } in &current.volumes {
         if !key.starts_with("mp") {
@@ -231,7 +251,7 @@ pub(crate) fn mount_points_without_data(
         let outcome = match disk_at(restored, key) {
             None => "is detached",
             // Unlike a VM's disk, a mount point is backed up only on request.
-            Some(copy) if !copy.options.iter().any(|option| option == "backup=1") => "is empty",
+            Some(copy) if !copy.options.iter().any(asks_for_backup) => "is empty",
             Some(_) => continue,
         };
         notes.push(format!(
@@ -296,6 +316,25 @@ mod tests {
         assert_eq!(merged.text, restored);
         assert!(merged.notes[0].contains("a_mfs:9/vm-9-state-suspend.raw"));
         assert!(merged.needless_copies.is_empty());
+    }
+
+    #[test]
+    fn a_vm_that_has_lost_only_its_saved_memory_keeps_its_snapshots() {
+        let parse =
+            |text| GuestConfig::parse(cias_platform::guests::GuestKind::Vm, 9, text, &[].into());
+        let settings = "parent: before\nscsi0: a_mfs:9/0.qcow2\n";
+        let snapshot = "[before]\nscsi0: a_mfs:9/0.qcow2\nvmstate: a_mfs:9/before.raw\n";
+        let text = format!("lock: suspended\n{settings}vmstate: local:9/state.raw\n\n{snapshot}");
+        let restored = parse("scsi0: a_mfs:9/1.qcow2\n");
+        let after_losing =
+            |name| merge_vm(&text, &parse(&text), None, &restored, &|it| it.name == name).text;
+
+        assert_eq!(
+            after_losing("local:9/state.raw"),
+            format!("{settings}unused0: a_mfs:9/1.qcow2\n\n{snapshot}")
+        );
+        assert!(!after_losing("a_mfs:9/before.raw").contains("before"));
+        assert_eq!(after_losing("a_mfs:9/0.qcow2"), "scsi0: a_mfs:9/1.qcow2\n");
     }
 
     #[test]

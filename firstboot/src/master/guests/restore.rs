@@ -89,11 +89,17 @@ impl GuestRestore<'_> {
     /// the administrator.
     pub(crate) fn finish(&self) -> Result<Vec<String>> {
         let root = &self.system.root;
-        self.apply_settings(
+        let mut notes = self.apply_settings(
             &root.read_text(self.previous_config)?,
             &GuestConfig::read(root, self.previous_config)?,
             None,
-        )
+        )?;
+        // An administrator's edit cannot be told from a setting of the archive.
+        notes.push(
+            "its restore was interrupted: repeat any change that you made to its settings meanwhile"
+                .to_owned(),
+        );
+        Ok(notes)
     }
 
     fn unpack(&self, guest: &GuestConfig, archive: &str) -> Result<()> {

@@ -157,7 +157,8 @@ fn an_efi_disk_that_the_archive_lacks_is_detached() {
 #[test]
 fn mount_points_that_the_archive_lacks_are_named() {
     let archived = format!(
-        "{CONTAINER}mp0: local-lvm:vm-101-disk-1,mp=/a,backup=1\nmp1: local-lvm:vm-101-disk-2,mp=/b\n"
+        "{CONTAINER}mp0: local-lvm:vm-101-disk-1,mp=/a,backup=1\nmp1: local-lvm:vm-101-disk-2,mp=/b\n\
+         mp3: local-lvm:vm-101-disk-4,mp=/d,backup=yes\n"
     );
     let current = format!("{archived}mp2: local-lvm:vm-101-disk-3,mp=/c,backup=1\n");
     let tree = cluster_with_taken_guest(GuestKind::Lxc, &current);

@@ -353,12 +353,31 @@ fn a_restore_that_was_cut_short_before_the_settings_is_finished_and_deletes_noth
         &format!("{WEB_VM_CONFIG}virtio1: a_mfs:101/2.raw\nunused0: a_mfs:101/1.raw\n"),
     );
 
-    finish_move(&root, &Fake::default());
+    let outcome = finish_move(&root, &Fake::default());
+    assert!(outcome.contains("repeat any change"), "{outcome}");
     let wanted = format!("{WEB_VM_CONFIG}virtio1: a_mfs:101/1.raw\nunused0: a_mfs:101/2.raw\n");
     assert_eq!(
         root.read_text(&config::vm_config_file("b", 101)).unwrap(),
         wanted
     );
+}
+
+#[test]
+fn a_guest_that_runs_after_an_interrupted_restore_is_left_alone_and_reported() {
+    let tree = cluster();
+    let root = tree.root();
+    let mut record = restore_move();
+    record.planned.kind = GuestKind::OpenVz;
+    take(&root, "HOSTNAME=\"ct\"\nCPUS=\"4\"\n", &record);
+    let file = GuestKind::OpenVz.config_file("b", 101);
+    let archived = "HOSTNAME=\"ct\"\nCPUS=\"1\"\n";
+    put(&root, &file, archived);
+    let fake = Fake::default().prints("pvectl list", "101 ct running 512 4.00\n");
+
+    let outcome = finish_move(&root, &fake);
+
+    assert_eq!(root.read_text(&file).unwrap(), archived);
+    assert!(outcome.contains("ARCHIVE'S SETTINGS"), "{outcome}");
 }
 
 #[test]

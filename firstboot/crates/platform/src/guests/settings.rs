@@ -109,12 +109,15 @@ impl GuestSettings {
     }
 
     fn is_enabled(&self, key: &str) -> bool {
-        self.get(key).is_some_and(|value| {
-            ["1", "on", "yes", "true"]
-                .iter()
-                .any(|word| value.eq_ignore_ascii_case(word))
-        })
+        self.get(key).is_some_and(is_true)
     }
+}
+
+/// Whether Proxmox VE reads the `value` of a boolean setting or option as true.
+pub fn is_true(value: &str) -> bool {
+    ["1", "on", "yes", "true"]
+        .iter()
+        .any(|word| value.eq_ignore_ascii_case(word))
 }
 
 /// The lines of a configuration before its first snapshot.
