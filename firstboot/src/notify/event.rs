@@ -6,7 +6,7 @@ use cias_status_page::format::describe_unreachable;
 use serde::{Deserialize, Serialize};
 
 /// What an administrator can do about another site that uses the same VRRP number.
-pub(crate) const FOREIGN_VRRP_REMEDY: &str = "`network.vrid` in /etc/cias/site.toml gives this site another number: set the same one on every node and start `cias run` there";
+pub(crate) const FOREIGN_VRRP_REMEDY: &str = "set `network.vrid` in the site file to another number, and apply that file with `cias site apply` while all nodes are up";
 
 /// The variants' names are stored in `told.json`, and must not change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
