@@ -220,7 +220,7 @@ Examples:
     #[command(after_long_help = "\
 Exit codes: 0 taken, there already, or no archive is there yet; 1 it cannot be
 copied, or is no archive; 4 a program is missing; 6 MooseFS is not mounted, or a
-backup is being made for longer than --wait says.
+backup or another copy runs for longer than --wait says.
 
 Examples:
   cias backup-gateway
@@ -272,10 +272,9 @@ Examples:
     Release,
     /// Declare a node dead, so that its guests start elsewhere
     ///
-    /// For guests that do not fail over by themselves, or not yet: those with a local disk (they
-    /// are restored from a backup), containers, those on iSCSI, those of a node without an armed
-    /// watchdog, and all guests in a site with `guests.takeover = "leave"`. Says what will happen,
-    /// and asks you to type the node's name. Needs root.
+    /// For guests that do not fail over by themselves, or not yet. On Proxmox VE 9, those are the
+    /// guests that are not HA resources. A guest with a local disk is restored from a backup. Says
+    /// what will happen, and asks you to type the node's name. Needs root.
     ///
     /// To take a node out of the cluster for good, use `cias remove`, or `cias leave` on the node
     /// itself.
@@ -446,7 +445,7 @@ pub struct AgentArgs {
 
 #[derive(Debug, Args)]
 pub struct BackupGatewayArgs {
-    /// How many minutes to wait for the end of a backup, up to a day
+    /// How many minutes to wait for a backup or another copy, up to a day
     #[arg(long, value_name = "N", default_value_t = 720, value_parser = clap::value_parser!(u64).range(..=1440))]
     pub wait: u64,
 }

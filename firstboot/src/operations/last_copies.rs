@@ -11,6 +11,7 @@ use cias_host::{clock, files};
 
 use super::drain::{self, DRAIN_POLL_INTERVAL, PROGRESS_INTERVAL, STABLE_POLLS};
 use super::local_node::{LocalNode, SETTLE_TIMEOUT, refused};
+use super::node_lock;
 use crate::cluster::peers;
 use crate::services::moosefs::chunks::{ChunkserverUsage, MetadataClient};
 use crate::services::moosefs::conf::DRAIN_MARKER;
@@ -221,7 +222,7 @@ pub(crate) fn end_leftover_drain(local_node: &LocalNode) -> Result<bool> {
         return Ok(false);
     }
     // `cias maintenance on` may be waiting for copies right now.
-    let Ok(_lock) = local_node.lock_operations() else {
+    let Ok(_lock) = node_lock::for_background_task(local_node.root) else {
         return Ok(false);
     };
     let Ok(members) = local_node.refresh_peers() else {

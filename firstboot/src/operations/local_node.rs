@@ -9,7 +9,7 @@ use cias_election::master::state::ElectorPhase;
 use cias_host::outcome::ErrorClass;
 use cias_host::system::{Sysroot, System};
 use cias_host::wait::Wait;
-use cias_host::{clock, files, logging, text};
+use cias_host::{clock, logging, text};
 use cias_platform::cluster::liveness;
 use cias_platform::cluster::members::Members;
 use cias_site::{NodeIdentity, Site};
@@ -17,6 +17,7 @@ use nix::fcntl::Flock;
 use nix::unistd::Pid;
 use serde_json::Value;
 
+use super::node_lock;
 use super::report::OperationReport;
 use super::request::{AnyRequest, Request};
 use crate::cluster::peers::{self, ClusterPeer};
@@ -126,11 +127,7 @@ impl LocalNode<'_> {
 
     /// Keeps other operations from beginning on this node.
     pub(super) fn lock_operations(&self) -> Result<Flock<File>> {
-        files::try_lock(&self.root.path(super::OPERATION_LOCK_FILE), || {
-            format!(
-                "another operation is at work on this node: {OPERATIONS_LOG} shows how far it is"
-            )
-        })
+        node_lock::for_command(self.system)
     }
 
     /// Polls until `check` returns a value. `what` names the awaited thing in the error.

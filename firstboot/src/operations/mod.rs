@@ -16,6 +16,7 @@ pub(crate) mod maintenance;
 mod migration;
 mod moosefs_upgrade;
 mod moving;
+mod node_lock;
 mod older_release;
 mod qemu;
 pub(crate) mod rebuild;

@@ -18,7 +18,7 @@ use nix::fcntl::Flock;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use super::OPERATION_LOCK_FILE;
+use super::node_lock;
 use super::report::OperationReport;
 use crate::cluster::peers;
 use crate::master::guests::{control, ha_manager, ha_resources};
@@ -201,7 +201,7 @@ pub(crate) fn start_overdue(root: &Sysroot) -> Result<()> {
         return Ok(());
     }
     // apt may still be at work for a coordinator that has died.
-    let Ok(_no_operation) = files::try_lock(&root.path(OPERATION_LOCK_FILE), String::new) else {
+    let Ok(_no_operation) = node_lock::for_background_task(root) else {
         return Ok(());
     };
 

@@ -1,10 +1,15 @@
 //! Waiting for a condition, or for work that may hang.
 
+use std::fs::File;
+use std::path::Path;
 use std::sync::mpsc;
 use std::time::Duration;
 
 use anyhow::Result;
+use nix::fcntl::Flock;
 
+use super::files;
+use super::outcome::ErrorClass;
 use super::runner::Runner;
 
 pub const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -63,6 +68,23 @@ impl<'a> Wait<'a> {
             let remaining = deadline.saturating_sub(self.runner.now());
             self.runner.sleep(self.interval.min(remaining))?;
         }
+    }
+
+    /// As [`files::try_lock()`], but waits for the holder. `busy` says what that is doing.
+    pub fn for_lock(self, path: &Path, busy: &str) -> Result<Flock<File>> {
+        let attempt = || match files::try_lock(path, String::new) {
+            Err(error) if ErrorClass::of(&error) == ErrorClass::TryLater => Ok(None),
+            result => result.map(Some),
+        };
+        if let Some(lock) = attempt()? {
+            return Ok(lock);
+        }
+
+        if !self.timeout.is_zero() {
+            log::info!("waiting: {busy}");
+        }
+        self.until_some(attempt)?
+            .ok_or_else(|| ErrorClass::TryLater.error(format!("{busy}: wait until it has ended")))
     }
 }
 

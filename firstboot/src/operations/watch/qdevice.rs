@@ -16,6 +16,7 @@ use crate::cluster::peers::{self, ClusterPeer};
 use crate::cluster::qdevice::{QDEVICE_FAILURE_FILE, QdeviceState};
 use crate::cluster::{remote, site_file};
 use crate::operations::local_node::LocalNode;
+use crate::operations::node_lock;
 use crate::operations::report::OperationReport;
 use crate::state::journal;
 use crate::state::role::MasterRole;
@@ -70,7 +71,7 @@ fn adapt(pass: &WatchPass) -> Result<OperationReport> {
         return Ok(OperationReport::from_steps([decision]));
     }
 
-    let operation_lock = local_node.lock_operations();
+    let operation_lock = node_lock::for_background_task(root);
     let join_lock = files::try_lock(&root.path(JOIN_LOCK_FILE), String::new);
     if operation_lock.is_err()
         || join_lock.is_err()

@@ -64,7 +64,8 @@ pub(crate) enum CopyOutcome {
     NoArchive,
 }
 
-/// Runs the command and returns its message. A running backup is awaited for at most `wait`.
+/// Runs the command and returns its message. Another copy and a running backup are each awaited for
+/// at most `wait`.
 pub fn run(root: &Sysroot, wait: Duration) -> Result<String> {
     command::logged(root, "cias backup-gateway", BACKUP_LOG, |system| {
         Ok(match wait_and_copy(system, wait)? {
@@ -83,9 +84,11 @@ pub fn run(root: &Sysroot, wait: Duration) -> Result<String> {
 }
 
 fn wait_and_copy(system: &System, wait: Duration) -> Result<CopyOutcome> {
-    let _lock = files::try_lock(&system.root.path(LOCK_FILE), || {
-        "another `cias backup-gateway` is at work on this node: wait until it has ended".to_owned()
-    })?;
+    // The agent begins its own copy as soon as it sees a new archive.
+    let _lock = Wait::new(system.runner, wait).for_lock(
+        &system.root.path(LOCK_FILE),
+        "another `cias backup-gateway` is at work on this node",
+    )?;
 
     if is_backup_running(&system.root) && !wait.is_zero() {
         log::info!(
@@ -333,6 +336,19 @@ mod tests {
             run_copy(&snapshot, &vma()).unwrap(),
             CopyOutcome::Copied(_)
         ));
+    }
+
+    #[test]
+    fn a_copy_waits_for_another_that_is_under_way() {
+        let tree = node("memory: 512");
+        let _other_copy = files::lock_blocking(&tree.root().path(LOCK_FILE)).unwrap();
+        let fake = vma();
+
+        let error = run_copy(&tree, &fake).unwrap_err();
+
+        assert_eq!(fake.time_slept(), Duration::from_mins(1));
+        assert_eq!(ErrorClass::of(&error), ErrorClass::TryLater);
+        assert!(!tree.root().exists(LOCAL_GATEWAY_ARCHIVE));
     }
 
     #[test]

@@ -7,6 +7,7 @@ use anyhow::Result;
 use cias_gateway::vm::GATEWAY_VM_ID;
 use cias_host::outcome::ErrorClass;
 use cias_host::system::{Sysroot, System};
+use cias_host::wait::Wait;
 use cias_host::{files, logging, outcome, parallel};
 use cias_platform::{command, pmxcfs};
 use cias_site::{Site, installed};
@@ -24,6 +25,9 @@ use crate::state::journal;
 
 /// Keeps two runs from copying the same files.
 const LOCK_FILE: &str = "/run/cias/export-vms.lock";
+
+/// Shorter than cron's interval, so that waiting runs do not pile up.
+const LOCK_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// How many nodes are copied to at once. A thousand nodes fit into cron's five minutes, and an
 /// unreachable node delays few others.
@@ -73,9 +77,10 @@ pub(super) fn export(system: &System, site: &Site, is_master: MasterCheck) -> Re
         };
     }
 
-    let _lock = files::try_lock(&system.root.path(LOCK_FILE), || {
-        "another `cias export-vms` is at work on this node: wait until it has ended".to_owned()
-    })?;
+    let _lock = Wait::new(system.runner, LOCK_TIMEOUT).for_lock(
+        &system.root.path(LOCK_FILE),
+        "another `cias export-vms` is at work on this node",
+    )?;
     let wanted = InventoryFiles::of(system, site)?;
     // This must precede writing the guest list, so that the next run repeats it after a power cut.
     if wanted.is_gateway_new_or_gone(&system.root) {

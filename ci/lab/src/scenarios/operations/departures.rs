@@ -13,6 +13,10 @@ const ADD_GATEWAY: &str = "sed -i 's/^\\[gateway\\]$/&\\nkind = \"appliance\"\\n
 /// Makes VM 100 that gateway, with the record of release 0.2.0.
 const RECORD_GATEWAY: &str = r#"cd /etc/pve/priv/cias && mkdir -p gateway-machine && echo '{"is_importing":false,"is_imported":true,"done":{}}' >gateway-machine/record.json"#;
 
+/// Stands in for an agent that is copying the gateway's archive, until another copy waits for it.
+const HOLD_ARCHIVE_LOCK: &str = "exec 9>/run/cias/backup-gateway.lock && flock 9 && setsid -f sh -c \
+    'until grep -qs \"waiting: another\" /var/log/cias/backup-gateway.log; do sleep 1; done' >/dev/null 2>&1";
+
 /// The local disk of a guest of [`start_guest`] after a move. A live migration renames it.
 pub(super) fn moved_disk(rack: &Rack, id: u32) -> String {
     let name = match rack.platform {
@@ -71,6 +75,7 @@ pub(crate) fn leave(rack: &mut Rack) -> Result<()> {
     )?;
     assert_runs_on(rack, 101, 0)?;
 
+    rack.servers[2].run(&format!("({HOLD_ARCHIVE_LOCK})"))?;
     rack.run_and_show(
         0,
         "hostname | cias leave --mail night@example.com",
