@@ -7,6 +7,7 @@ use anyhow::{Context, Result, ensure};
 use cias_guests::Plan;
 use cias_host::files;
 use cias_host::system::{Sysroot, System};
+use cias_host::wait::Wait;
 use cias_platform::cluster::liveness::NotLive;
 use cias_platform::cluster::members::{Members, is_cluster_configured};
 use cias_platform::cluster::snapshot::PmxcfsSnapshot;
@@ -19,11 +20,13 @@ use crate::cluster::enrol::protocol::JoinWelcome;
 use crate::cluster::join::{PVECM_ADD_TIMEOUT, trust};
 use crate::cluster::networks::links;
 use crate::cluster::peers::{self, ClusterPeer};
+use crate::master::action_outcome::ActionOutcome;
 use crate::master::bring_up;
 use crate::master::guests::processes;
 use crate::operations::local_node::{LocalNode, SETTLE_TIMEOUT};
 use crate::operations::report::OperationReport;
 use crate::operations::request::{GuestFiles, NodeHoldings};
+use crate::services::moosefs::detect;
 use crate::services::moosefs::mount_point::is_moosefs_mounted;
 use crate::state::pause::{self, REBUILDING_MARKER};
 
@@ -260,10 +263,9 @@ pub(crate) fn resume(
     // All nodes have joined by now, so the HA manager takes none of them for dead.
     ha_fencing::arm(local_node.system)?;
 
-    // After a boot without a cluster, `cias run` mounts MooseFS. Its result does not matter yet: it
-    // may fail for a guest that is still to be restored, and runs again below.
-    if local_node.site.moosefs.enable && !is_moosefs_mounted(local_node.root) {
-        bring_up::provision(local_node.system);
+    // Without a MooseFS to mount, the runs would only use up the guests' start attempts.
+    if matches!(detect::installed_dialect(local_node.root), Ok(Some(_))) {
+        try_to_mount_moosefs(local_node.system)?;
     }
 
     let recovery = super::guests::recover(local_node, shown_restores, "repeat `cias rebuild`")?;
@@ -281,8 +283,27 @@ pub(crate) fn resume(
     Ok(done)
 }
 
+/// Runs `cias run` until it has mounted `MooseFS`, which is missing after a boot without a cluster.
+/// The agent's own run may be in the way. A failure does not matter yet: its cause may be a guest
+/// that is still to be restored, and the run after the restores reports any other.
+fn try_to_mount_moosefs(system: &System) -> Result<()> {
+    Wait::new(system.runner, SETTLE_TIMEOUT)
+        .every(Duration::from_secs(2))
+        .until(|| {
+            if is_moosefs_mounted(&system.root) {
+                return Ok(true);
+            }
+            let outcome = bring_up::provision(system);
+            Ok(!matches!(outcome, ActionOutcome::TryLater(_)))
+        })?;
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
+    use std::sync::atomic::{AtomicU32, Ordering};
+
+    use cias_host::outcome::ErrorClass;
     use cias_host::testing::Tree;
     use cias_platform::programs::{Fake, Pve9Fake};
     use cias_platform::testing::mark_as_pve9;
@@ -313,6 +334,26 @@ mod tests {
             assert!(obstacle.contains(unreadable), "{obstacle}");
             dissolve(&node, "a").unwrap_err();
             assert_eq!(node.root.read_trimmed(SAVED_HOLDINGS).unwrap(), "damaged");
+        }
+    }
+
+    #[test]
+    fn restores_wait_for_moosefs_unless_its_setup_has_failed() {
+        for (exit_code, expected_runs) in [(ErrorClass::TryLater as i32, 3), (1, 1)] {
+            let tree = Tree::from_text("/proc/mounts = /dev/sda1 / ext3 rw 0 0\n");
+            let mounts = tree.root().path("/proc/mounts");
+            let earlier_runs = AtomicU32::new(0);
+            let fake = Fake::default()
+                .fails("cias-firstboot", exit_code, "error: not done")
+                .does("cias-firstboot", move || {
+                    if earlier_runs.fetch_add(1, Ordering::Relaxed) == 2 {
+                        std::fs::write(&mounts, "mfs#m:9421 /mnt/mfs fuse.mfs rw 0 0\n").unwrap();
+                    }
+                });
+
+            try_to_mount_moosefs(&fake.on(tree.root())).unwrap();
+
+            assert_eq!(fake.lines().len(), expected_runs, "exit code {exit_code}");
         }
     }
 
