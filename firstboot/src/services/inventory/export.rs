@@ -67,20 +67,30 @@ pub fn run(root: &Sysroot, is_master: MasterCheck) -> Result<String> {
     })
 }
 
-pub(super) fn export(system: &System, site: &Site, is_master: MasterCheck) -> Result<String> {
-    if let Err(error) = is_master(system, site) {
-        return match ErrorClass::of(&error) {
-            ErrorClass::TryLater => Ok(format!(
-                "this node is not the Master, so that nothing is to be done: {error:#}"
-            )),
-            _ => Err(error),
-        };
+/// The command's message on a node that is not the Master.
+fn reason_to_skip(system: &System, site: &Site, is_master: MasterCheck) -> Result<Option<String>> {
+    match is_master(system, site) {
+        Ok(()) => Ok(None),
+        Err(error) if ErrorClass::of(&error) == ErrorClass::TryLater => Ok(Some(format!(
+            "this node is not the Master, so that nothing is to be done: {error:#}"
+        ))),
+        Err(error) => Err(error),
     }
+}
 
+pub(super) fn export(system: &System, site: &Site, is_master: MasterCheck) -> Result<String> {
+    if let Some(reason) = reason_to_skip(system, site, is_master)? {
+        return Ok(reason);
+    }
     let _lock = Wait::new(system.runner, LOCK_TIMEOUT).for_lock(
         &system.root.path(LOCK_FILE),
         "another `cias export-vms` is at work on this node",
     )?;
+    // The Master may have changed during the wait.
+    if let Some(reason) = reason_to_skip(system, site, is_master)? {
+        return Ok(reason);
+    }
+
     let wanted = InventoryFiles::of(system, site)?;
     // This must precede writing the guest list, so that the next run repeats it after a power cut.
     if wanted.is_gateway_new_or_gone(&system.root) {

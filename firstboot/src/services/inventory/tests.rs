@@ -291,6 +291,24 @@ fn an_unreachable_master_is_only_a_warning() {
 }
 
 #[test]
+fn a_master_that_is_demoted_while_it_waits_for_the_lock_exports_nothing() {
+    let cluster = founding_master();
+    let root = with_guest(&cluster);
+    let fake = Fake::default();
+
+    let output = export(&fake.on(root.clone()), &cluster.1, |system, _| {
+        if system.root.exists("/run/cias/export-vms.lock") {
+            return Err(ErrorClass::TryLater.error("it was demoted"));
+        }
+        Ok(())
+    })
+    .unwrap();
+
+    assert!(output.contains("not the Master"), "{output}");
+    assert!(!root.exists(LOCAL_INVENTORY_DIR));
+}
+
+#[test]
 fn the_master_brings_every_node_that_is_there_up_to_date() {
     let cluster = founding_master();
     let root = with_guest(&cluster);
