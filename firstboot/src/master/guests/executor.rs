@@ -15,7 +15,7 @@ use cias_host::wait::Wait;
 use cias_platform::cluster::members::Members;
 use cias_platform::guests::config::{self, GuestConfig};
 use cias_platform::guests::volume::Volume;
-use cias_platform::guests::{ha, local};
+use cias_platform::guests::{GuestKind, ha, local};
 use cias_platform::pmxcfs;
 use nix::fcntl::Flock;
 
@@ -369,10 +369,14 @@ impl MoveExecutor<'_> {
                 notes.extend(self.start(planned)?);
             }
         } else if is_restore_unfinished {
-            notes.push(
-                "it was started before its restore was finished, and may have THE ARCHIVE'S \
-                 SETTINGS and copies of its shared disks: check both, and look for its current disks \
-                 among the unused ones".to_owned());
+            let settings = "it was started before its restore was finished, and may have THE \
+                            ARCHIVE'S SETTINGS: check them";
+            notes.push(settings.to_owned());
+            if kind == GuestKind::Vm {
+                let disks = "it may run on the archive's copies of its shared disks: look for \
+                             its current disks among the unused ones";
+                notes.push(disks.to_owned());
+            }
         }
 
         ended.notes = Some(notes);

@@ -378,6 +378,7 @@ fn a_guest_that_runs_after_an_interrupted_restore_is_left_alone_and_reported() {
 
     assert_eq!(root.read_text(&file).unwrap(), archived);
     assert!(outcome.contains("ARCHIVE'S SETTINGS"), "{outcome}");
+    assert!(!outcome.contains("shared disks"), "{outcome}");
 }
 
 #[test]
