@@ -445,7 +445,7 @@ pub struct AgentArgs {
 
 #[derive(Debug, Args)]
 pub struct BackupGatewayArgs {
-    /// How many minutes to wait for a backup or another copy, up to a day
+    /// How many minutes to wait for a backup, and as long for another copy, up to a day
     #[arg(long, value_name = "N", default_value_t = 720, value_parser = clap::value_parser!(u64).range(..=1440))]
     pub wait: u64,
 }
