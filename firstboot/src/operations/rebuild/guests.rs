@@ -16,6 +16,7 @@ use cias_platform::storage;
 use super::merge::{self, MergedFiles};
 use crate::cluster::peers::ClusterPeer;
 use crate::cluster::remote::OlderRelease;
+use crate::master::guests::archive;
 use crate::operations::local_node::LocalNode;
 use crate::operations::report::OperationReport;
 use crate::operations::request::{self, GuestFiles};
@@ -149,16 +150,27 @@ pub(crate) fn recover(
     }
     moving::finish_interrupted(local_node, |planned| planned.to == *me)?;
 
-    let plan = cias_guests::plan(
-        &take_inventory(local_node, shown_restores, alternative)?,
-        &Intent::Recover,
-    );
+    let inventory = take_inventory(local_node, shown_restores, alternative)?;
+    let plan = cias_guests::plan(&inventory, &Intent::Recover);
     let mut recovery = Recovery::default();
     let done = &mut recovery.done;
     done.follow_ups = leftovers_of_earlier_release(local_node)?;
-    for refusal in &plan.refusals {
-        done.follow_ups
-            .push(format!("guest {} on {me}: {}", refusal.id, refusal.why()));
+    for guest in &inventory.guests {
+        let id = guest.config.id;
+        let Some(refusal) = plan.refusal_of(id) else {
+            continue;
+        };
+        // The archive may be on a storage that is not mounted yet, so the command must stay open.
+        if lacks_archive(guest)
+            && may_restore(shown_restores, id)
+            && let Err(error) = archive::require_listable(local_node.system, me)
+        {
+            let failure = format!("guest {id} on {me} is not restored: {error:#}");
+            recovery.failed_restores.push(failure);
+        } else {
+            done.follow_ups
+                .push(format!("guest {id} on {me}: {}", refusal.why()));
+        }
     }
 
     for planned in &plan.moves {
@@ -171,6 +183,15 @@ pub(crate) fn recover(
         }
     }
     Ok(recovery)
+}
+
+/// Whether the guest has lost a disk, and no archive was chosen for it.
+fn lacks_archive(guest: &Guest) -> bool {
+    guest.archive.is_err() && !guest.disks_in(VolumeState::Missing).is_empty()
+}
+
+fn may_restore(shown_restores: Option<&BTreeSet<u32>>, id: u32) -> bool {
+    shown_restores.is_none_or(|ids| ids.contains(&id))
 }
 
 /// This node's guests that do not run, in the order in which they start.
@@ -206,7 +227,7 @@ fn take_inventory(
             guest.obstacles.push(
                 "it stays off, as MooseFS is not mounted: `cias doctor` shows why".to_owned(),
             );
-        } else if shown_restores.is_some_and(|ids| !ids.contains(&own.id)) {
+        } else if !may_restore(shown_restores, own.id) {
             guest.archive = Err(format!(
                 "the plan did not name its restore: restore it by hand, or {alternative}"
             ));

@@ -11,6 +11,7 @@ mod hooks;
 mod pve9;
 mod qdevice;
 mod removal;
+mod restores;
 mod stop_guests;
 mod survival;
 mod update;
