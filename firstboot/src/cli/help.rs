@@ -101,12 +101,13 @@ mod tests {
     use super::*;
     use crate::cli::Cli;
 
-    const INTERNAL_COMMANDS: [&str; 8] = [
+    const INTERNAL_COMMANDS: [&str; 9] = [
         "agent",
         "guard",
         "status-page",
         "watch",
         "demote",
+        "end-services",
         "backup-gateway",
         "export-vms",
         "simulate",

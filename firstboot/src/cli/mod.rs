@@ -322,8 +322,17 @@ Examples:
   cias notify test")]
     #[command(subcommand)]
     Notify(NotifyCommand),
-    /// Unmount `MooseFS` and stop its daemons; the init script runs this at shutdown
-    #[command(hide = true)]
+    /// Unmount /mnt/mfs and stop the daemons that serve it
+    ///
+    /// A Master hands its role over first, and the node gives up its vote. The daemons stay
+    /// stopped until the next `cias run` or boot. Guests lose their shared disks, so move or stop
+    /// them first. init runs this at shutdown. Needs root.
+    #[command(after_long_help = "\
+Exit codes: 0 stopped, or nothing was running; any other means that a step has
+failed, and the remaining steps were still tried.
+
+Examples:
+  cias end-services")]
     EndServices,
     /// Show this node's state above the login prompt; init runs this after the last boot script
     #[command(hide = true)]

@@ -25,6 +25,7 @@ const NOT_RUN: &[(&str, &str)] = &[
     ("cias backup-gateway", "needs MooseFS"),
     ("cias chunkserver-auth", "needs a cluster"),
     ("cias demote", "changes the routes of a Master"),
+    ("cias end-services", "stops a node's storage"),
     ("cias disk", "needs a node with data disks"),
     ("cias enrol", "needs a cluster"),
     ("cias export-vms", "needs a cluster"),
