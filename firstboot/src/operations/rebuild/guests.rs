@@ -21,6 +21,7 @@ use crate::operations::local_node::LocalNode;
 use crate::operations::report::OperationReport;
 use crate::operations::request::{self, GuestFiles};
 use crate::operations::{moving, stranded};
+use crate::services::backup;
 use crate::services::moosefs::mount_point::is_moosefs_mounted;
 
 /// The restores of a rebuild, which its plan names.
@@ -150,26 +151,19 @@ pub(crate) fn recover(
     }
     moving::finish_interrupted(local_node, |planned| planned.to == *me)?;
 
-    let inventory = take_inventory(local_node, shown_restores, alternative)?;
-    let plan = cias_guests::plan(&inventory, &Intent::Recover);
+    let own_guests = take_inventory(local_node, shown_restores, alternative)?;
+    let plan = cias_guests::plan(&own_guests.inventory, &Intent::Recover);
     let mut recovery = Recovery::default();
     let done = &mut recovery.done;
     done.follow_ups = leftovers_of_earlier_release(local_node)?;
-    for guest in &inventory.guests {
-        let id = guest.config.id;
-        let Some(refusal) = plan.refusal_of(id) else {
-            continue;
-        };
-        // The archive may be on a storage that is not mounted yet, so the command must stay open.
-        if lacks_archive(guest)
-            && may_restore(shown_restores, id)
-            && let Err(error) = archive::require_listable(local_node.system, me)
-        {
-            let failure = format!("guest {id} on {me} is not restored: {error:#}");
-            recovery.failed_restores.push(failure);
+    for refusal in &plan.refusals {
+        let line = format!("guest {} on {me}: {}", refusal.id, refusal.why());
+        // What the restore lacks may be on a storage that is not mounted yet, so the command must
+        // stay open.
+        if let Some(error) = own_guests.listing_errors.get(&refusal.id) {
+            recovery.failed_restores.push(format!("{line}; {error:#}"));
         } else {
-            done.follow_ups
-                .push(format!("guest {id} on {me}: {}", refusal.why()));
+            done.follow_ups.push(line);
         }
     }
 
@@ -185,21 +179,20 @@ pub(crate) fn recover(
     Ok(recovery)
 }
 
-/// Whether the guest has lost a disk, and no archive was chosen for it.
-fn lacks_archive(guest: &Guest) -> bool {
-    guest.archive.is_err() && !guest.disks_in(VolumeState::Missing).is_empty()
+/// This node's guests that do not run.
+#[derive(Default)]
+struct OwnGuests {
+    /// In the order in which they start.
+    inventory: Inventory,
+    /// For each guest that is to be restored: why some archives could not be listed.
+    listing_errors: BTreeMap<u32, anyhow::Error>,
 }
 
-fn may_restore(shown_restores: Option<&BTreeSet<u32>>, id: u32) -> bool {
-    shown_restores.is_none_or(|ids| ids.contains(&id))
-}
-
-/// This node's guests that do not run, in the order in which they start.
 fn take_inventory(
     local_node: &LocalNode,
     shown_restores: Option<&BTreeSet<u32>>,
     alternative: &str,
-) -> Result<Inventory> {
+) -> Result<OwnGuests> {
     let root = local_node.root;
     let me = &local_node.identity.name;
     let storages = config::read_storages(root)?;
@@ -208,7 +201,7 @@ fn take_inventory(
         running.extend(local::running_guests(local_node.system, kind)?);
     }
 
-    let mut inventory = Inventory::default();
+    let mut own_guests = OwnGuests::default();
     for own in local::local_guests(root)?
         .iter()
         .filter(|own| !running.contains(&own.id))
@@ -223,20 +216,33 @@ fn take_inventory(
         guest.is_gateway = local_node.gateway_vm()? == Some(own.id);
         look_for_disks(local_node.system, &storages, &mut guest);
 
+        let may_restore = shown_restores.is_none_or(|ids| ids.contains(&own.id));
+        let has_lost_disk = !guest.disks_in(VolumeState::Missing).is_empty();
+        // The gateway's restore must not wait for a mount that hangs.
+        let has_local_archive = guest.is_gateway && root.exists(backup::LOCAL_GATEWAY_ARCHIVE);
+        // This check precedes the search, during which a storage may get mounted.
+        if may_restore
+            && has_lost_disk
+            && !has_local_archive
+            && let Err(error) = archive::require_listable(local_node.system, me)
+        {
+            own_guests.listing_errors.insert(own.id, error);
+        }
+
         if own.is_on_moosefs && !is_moosefs_mounted(root) {
             guest.obstacles.push(
                 "it stays off, as MooseFS is not mounted: `cias doctor` shows why".to_owned(),
             );
-        } else if !may_restore(shown_restores, own.id) {
+        } else if !may_restore {
             guest.archive = Err(format!(
                 "the plan did not name its restore: restore it by hand, or {alternative}"
             ));
-        } else if !guest.disks_in(VolumeState::Missing).is_empty() {
+        } else if has_lost_disk {
             stranded::match_archive(local_node, &mut guest);
         }
-        inventory.guests.push(guest);
+        own_guests.inventory.guests.push(guest);
     }
-    Ok(inventory)
+    Ok(own_guests)
 }
 
 /// Earlier releases rename a configuration to `ID.conf.gone` for a restore, and never remove that.

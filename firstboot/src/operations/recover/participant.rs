@@ -136,7 +136,7 @@ pub(crate) fn execute(local_node: &LocalNode, step: RecoveryStep) -> Result<Oper
             let mut recovery = rebuild::guests::recover(local_node, Some(&restores), "destroy it")?;
             ensure!(
                 force || recovery.failed_restores.is_empty(),
-                "{}: remove the cause, or go on with --force",
+                "{}: remove the cause, or go on with --force; until then no HA resource is defined",
                 recovery.failed_restores.join("; ")
             );
             recovery.done.follow_ups.extend(recovery.failed_restores);

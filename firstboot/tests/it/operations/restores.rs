@@ -40,6 +40,26 @@ fn a_planned_restore_is_not_given_up_while_the_archives_cannot_be_listed() {
 }
 
 #[test]
+fn a_storage_that_appears_during_the_search_does_not_end_a_planned_restore() {
+    let node = node_with_lost_disk(LOCAL_DISK);
+    let storages = node.read("etc/pve/storage.cfg");
+    node.put(
+        "etc/pve/storage.cfg",
+        storages + "\ndir: other\n\tpath /mnt/mfs/other\n",
+    );
+    node.put(
+        "mnt/mfs/other/dump/vzdump-qemu-101-2020_01_08-02_00_01.vma",
+        "damaged",
+    );
+    node.stub("vma", Some("/bin/mkdir -p $ROOT/mnt/mfs/a/dump; exit 1"));
+
+    let reply = start_guests(&node, &[101], false);
+
+    assert!(node.path("mnt/mfs/a/dump").exists());
+    assert_reply(&reply, "Err", "the archives in /mnt/mfs/a cannot be listed");
+}
+
+#[test]
 fn a_guest_that_certainly_has_no_archive_is_left_to_the_administrator() {
     let node = node_with_lost_disk(LOCAL_DISK);
     node.put("mnt/mfs/a/dump/notes.txt", "");
