@@ -324,9 +324,9 @@ Examples:
     Notify(NotifyCommand),
     /// Unmount /mnt/mfs and stop the daemons that serve it
     ///
-    /// A Master hands its role over first, and the node gives up its vote. The daemons stay
-    /// stopped until the next `cias run` or boot. Guests lose their shared disks, so move or stop
-    /// them first. init runs this at shutdown. Needs root.
+    /// A Master that runs no VM hands its role over first. The node gives up its vote, and the
+    /// daemons stay stopped until the next `cias run` or boot. Guests lose their disks below
+    /// /mnt/mfs, so move or stop them first. init runs this at shutdown. Needs root.
     #[command(after_long_help = "\
 Exit codes: 0 stopped, or nothing was running; any other means that a step has
 failed, and the remaining steps were still tried.
