@@ -11,7 +11,7 @@ permissions:
   contents: read
 
 env:
-  BUILDER_URL: https://files.example.com/cias-builder_0.4.0_amd64.deb
+  BUILDER_URL: https://files.example.com/cias-builder_0.5.0_amd64.deb
   ISO_URL: https://files.example.com/proxmox-ve.iso
 
 jobs:

@@ -1,6 +1,6 @@
 # docs/how-to/build-in-ci.md says how to use this pipeline.
 variables:
-  BUILDER_URL: https://files.example.com/cias-builder_0.4.0_amd64.deb
+  BUILDER_URL: https://files.example.com/cias-builder_0.5.0_amd64.deb
   ISO_URL: https://files.example.com/proxmox-ve.iso
 
 default:
