@@ -24,7 +24,7 @@ struct Cli {
     /// The static program of the cluster's stand-ins
     #[arg(
         long,
-        default_value = "target/x86_64-unknown-linux-musl/release/pve-standins",
+        default_value = "target/bin/pve-standins",
         global = true
     )]
     standins: PathBuf,
@@ -155,12 +155,12 @@ struct ProgramArgs {
     #[arg(long)]
     installer: Option<PathBuf>,
     /// The cias-builder to test
-    #[arg(long, default_value = "target/release/cias-builder")]
+    #[arg(long, default_value = "target/bin/cias-builder")]
     builder: PathBuf,
     /// The static cias-firstboot to test
     #[arg(
         long,
-        default_value = "target/x86_64-unknown-linux-musl/release/cias-firstboot"
+        default_value = "target/bin/cias-firstboot"
     )]
     firstboot: PathBuf,
     /// The program that servers in containers run instead, such as a debug build with the cargo

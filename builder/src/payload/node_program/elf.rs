@@ -3,8 +3,8 @@
 
 pub(crate) const NAME: &str = "cias-firstboot";
 pub(crate) const TARGET: &str = "x86_64-unknown-linux-musl";
-/// The program is on the ISO twice, and in the installer's memory.
-pub(crate) const MAX_BYTES: usize = 32 << 20;
+/// The program is on the ISO twice, and in the installer's memory. An unoptimised one must fit.
+pub(crate) const MAX_BYTES: usize = 64 << 20;
 /// Program header types that a fully static binary must not have: dynamic section, interpreter.
 const DYNAMIC_SEGMENT_TYPES: [(u64, &str); 2] =
     [(2, "has a dynamic section"), (3, "has an interpreter")];
