@@ -32,7 +32,7 @@ fn node_with_mount(options: &str) -> Node {
     stub_doctor_programs(&node);
     node.put(
         "var/lib/dpkg/status",
-        "Package: cias-moosefs\nStatus: install ok installed\nVersion: 4.57.5-1+cias3\n",
+        "Package: cias-moosefs\nStatus: install ok installed\nVersion: 4.57.5-1+cias4\n",
     );
     node.put("proc/vz/version", "");
     node.put(

@@ -18,6 +18,9 @@ const FIRST_SHIPPED_VERSION: &str = "4.57.5-1+cias1";
 /// The version of `cias-moosefs` in release 0.3.0.
 pub(crate) const SECOND_SHIPPED_VERSION: &str = "4.57.5-1+cias2";
 
+/// The version of `cias-moosefs` in release 0.4.0.
+pub(crate) const THIRD_SHIPPED_VERSION: &str = "4.57.5-1+cias3";
+
 /// How the version of Debian 13's packages begins.
 const DEBIAN_13_VERSION: &str = "4.57.5-";
 

@@ -8,7 +8,7 @@ use cias_host::system::Sysroot;
 use cias_host::{files, mounts, proc_link};
 use cias_platform::guests::local::VM_PID_DIR;
 
-use super::detect::{MooseFsOrigin, SECOND_SHIPPED_VERSION};
+use super::detect::{MooseFsOrigin, SECOND_SHIPPED_VERSION, THIRD_SHIPPED_VERSION};
 use super::dialect::Dialect;
 use super::mount_point::{MFS_MOUNT_POINT, MountState, mount_state};
 use super::{detect, open_mounts};
@@ -28,6 +28,10 @@ const MOUNT_VERSION_FILE: &str = "/run/cias/mount-version";
 
 /// This file exists once the kernel has refused to unmount an old mount that seemed unused.
 const BUSY_MOUNT_MARKER: &str = "/run/cias/soft-mount-is-busy";
+
+/// What the mounts of releases up to 0.4.0 can do to a guest's disk.
+const DAMAGE_RISK: &str = "; until then, listing the storage's content on this node can damage a \
+    growing qcow2 disk, and a brief loss of packets can undo a flushed write";
 
 fn program_label(dialect: &dyn Dialect) -> &'static str {
     if dialect.is_durable() {
@@ -57,9 +61,25 @@ fn flaw(root: &Sysroot) -> Option<&'static str> {
     is_outdated.then_some("the previous mfsmount still serves")
 }
 
-fn is_other_version_installed(root: &Sysroot) -> bool {
+/// The version of the package whose patched program serves the mount.
+fn mounted_version(root: &Sysroot) -> String {
     let recorded = root.read_trimmed(MOUNT_VERSION_FILE);
-    let mounted = recorded.as_deref().unwrap_or(SECOND_SHIPPED_VERSION);
+    recorded.unwrap_or_else(|| SECOND_SHIPPED_VERSION.to_owned())
+}
+
+/// Whether the mount's program has the faults of [`DAMAGE_RISK`], and the installed one does not.
+fn remount_ends_damage_risk(root: &Sysroot) -> bool {
+    let has_faults =
+        |version: &str| [SECOND_SHIPPED_VERSION, THIRD_SHIPPED_VERSION].contains(&version);
+    let is_patched_installed =
+        matches!(detect::installed_dialect(root), Ok(Some(dialect)) if dialect.is_durable());
+    let is_fix_installed = is_patched_installed
+        && matches!(detect::origin(root), Ok(MooseFsOrigin::Builder(version)) if !has_faults(&version));
+    is_fix_installed && (!is_patched(root) || has_faults(&mounted_version(root)))
+}
+
+fn is_other_version_installed(root: &Sysroot) -> bool {
+    let mounted = mounted_version(root);
     matches!(detect::origin(root), Ok(MooseFsOrigin::Builder(installed)) if installed != mounted)
 }
 
@@ -102,8 +122,13 @@ pub(crate) fn warning(root: &Sysroot) -> Option<String> {
     } else {
         "it is mounted again by itself once nothing uses it, as after `cias maintenance on`"
     };
+    let risk = if remount_ends_damage_risk(root) {
+        DAMAGE_RISK
+    } else {
+        ""
+    };
     Some(format!(
-        "{MFS_MOUNT_POINT} was mounted by an earlier release, so {flaw} {}: {remedy}",
+        "{MFS_MOUNT_POINT} was mounted by an earlier release, so {flaw} {}: {remedy}{risk}",
         users.join(", ")
     ))
 }
@@ -251,6 +276,25 @@ mod tests {
             assert!(can_be_replaced(&root), "{version}");
             mark_current(&root, &V4).unwrap();
             assert!(!can_be_replaced(&root), "{version}");
+        }
+    }
+
+    #[test]
+    fn the_warning_names_the_risk_of_damage_only_if_a_new_mount_ends_it() {
+        for (mounted, installed, wanted) in
+            [(2, 4, true), (3, 4, true), (2, 3, false), (4, 5, false)]
+        {
+            let tree = Tree::from_text(&format!(
+                "{HARD_MOUNT_MARKER} = patched\n{MOUNT_VERSION_FILE} = 4.57.5-1+cias{mounted}\n"
+            ));
+            let root = tree.root();
+            put(&root.path("/proc/mounts"), MOUNTED);
+            let status = detect::tests::dpkg_status(&V4, &format!("4.57.5-1+cias{installed}"));
+            put(&root.path("/var/lib/dpkg/status"), status);
+            mark_busy(&root).unwrap();
+
+            let warning = warning(&root).unwrap();
+            assert_eq!(warning.contains("can damage"), wanted, "{warning}");
         }
     }
 

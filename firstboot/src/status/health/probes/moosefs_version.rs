@@ -6,7 +6,9 @@ use cias_status_page::problem::{FindingKind, Problem};
 
 use super::{Outcome, ProbedNode};
 use crate::services::moosefs::daemon::MfsDaemon;
-use crate::services::moosefs::detect::{self, MooseFsOrigin, SECOND_SHIPPED_VERSION};
+use crate::services::moosefs::detect::{
+    self, MooseFsOrigin, SECOND_SHIPPED_VERSION, THIRD_SHIPPED_VERSION,
+};
 use crate::services::moosefs::dialect::Dialect;
 
 /// The finding has the kind `Mount`, because doctors of earlier releases must be able to read it.
@@ -42,6 +44,11 @@ fn describe_problem(root: &Sysroot) -> Result<Option<String>> {
             "its MooseFS {version} freezes busy guests when a node stops, and on Proxmox VE 3.2 loses flushed writes in a power cut"
         )));
     }
+    if version == THIRD_SHIPPED_VERSION {
+        return Ok(Some(format!(
+            "its MooseFS {version} can damage a growing disk image that another program opens, and loses flushed writes after a brief loss of packets"
+        )));
+    }
 
     let old_daemons = MfsDaemon::outdated_names(root);
     Ok((!old_daemons.is_empty()).then(|| {
@@ -64,11 +71,12 @@ mod tests {
 
     #[test]
     fn only_a_moosefs_that_the_builder_has_added_is_to_be_upgraded() {
-        let current = dpkg_status(&V4, "4.57.5-1+cias3");
+        let current = dpkg_status(&V4, "4.57.5-1+cias4");
         let debian = dpkg_status(&DEBIAN_V4, "4.57.5-1");
         for (status, wanted) in [
             (dpkg_status(&V4, "4.57.5-1+cias1"), "loses flushed"),
             (dpkg_status(&V4, "4.57.5-1+cias2"), "freezes busy guests"),
+            (dpkg_status(&V4, "4.57.5-1+cias3"), "damage a growing"),
             (debian.clone(), "loses flushed"),
             (dpkg_status(&DEBIAN_V4, "4.57.5-1+deb13u1"), "loses flushed"),
             (
