@@ -2,6 +2,8 @@
 
 use std::os::unix::process::ExitStatusExt;
 
+use cias_host::testing::sweep;
+
 use crate::support::node::{Node, PINNED_FOUNDER};
 use crate::support::pve9::fresh_node;
 
@@ -176,9 +178,9 @@ fn the_entries_are_finished_after_a_power_cut_at_any_point() {
     std::fs::remove_file(list).unwrap();
     let number = |point: &str| points.lines().position(|line| line == point).unwrap() + 1;
 
-    for point in number("step define the site's own storages before")
-        ..number("step create the API users after")
-    {
+    let first = number("step define the site's own storages before");
+    let end = number("step create the API users after");
+    for point in sweep(first..end) {
         let node = founder();
         let cut = node.cias(&["run"], &[("CIAS_FAILPOINT", &format!("#{point}"))]);
         assert!(cut.status.signal().is_some(), "point {point}");

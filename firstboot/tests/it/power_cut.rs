@@ -1,8 +1,8 @@
-//! Cuts the power at every point of a first boot; the next boot must end in the same files. Needs
-//! the feature `failpoints`: `cargo test -p cias-firstboot --features failpoints --test it
-//! power_cut::`.
+//! Cuts the power at every point of a first boot; the next boot must end in the same files.
 
 use std::os::unix::process::ExitStatusExt;
+
+use cias_host::testing::sweep;
 
 use crate::support::by_hand::by_hand;
 use crate::support::node::{Node, PINNED_FOUNDER};
@@ -71,7 +71,7 @@ fn assert_first_boot_resumes(fresh_founder: fn() -> Node) {
     }
     assert!(commands > 3, "only {commands} commands were run");
 
-    for point in 1..=points {
+    for point in sweep(1..=points) {
         let node = fresh_founder();
         let cut = node.cias(&["run"], &[("CIAS_FAILPOINT", &format!("#{point}"))]);
         assert_eq!(
@@ -115,16 +115,17 @@ fn assert_setup_resumes(by_hand: fn(&str) -> Node) {
     // `setup` runs the stages in children, which count their failpoints from 1 again.
     let points = uninterrupted.read("points").lines().count();
     std::fs::remove_file(list).unwrap();
-    let mut cut_in_the_middle = 0;
-    for point in 1..=points {
+    let mut cuts_after_beginning = Vec::new();
+    for point in sweep(1..=points) {
         let node = by_hand(PINNED_FOUNDER);
         let cut = node.cias(&setup, &[("CIAS_FAILPOINT", &format!("#{point}"))]);
         if cut.status.signal() != Some(KILLED) {
             break;
         }
         let begun = node.read("var/lib/cias/journal.json").contains("\"setup\"");
-        cut_in_the_middle += usize::from(begun);
-        if !begun {
+        if begun {
+            cuts_after_beginning.push(point);
+        } else {
             node.assert_exit(0, &setup);
         }
         node.assert_exit(0, &["run"]);
@@ -135,7 +136,7 @@ fn assert_setup_resumes(by_hand: fn(&str) -> Node) {
         );
     }
     assert!(
-        cut_in_the_middle > 60,
-        "the power went {cut_in_the_middle} times after the beginning"
+        matches!(cuts_after_beginning[..], [first, .., last] if last - first >= 60),
+        "after the beginning, the power went only at {cuts_after_beginning:?}"
     );
 }

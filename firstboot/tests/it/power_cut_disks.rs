@@ -12,6 +12,7 @@ use cias_firstboot::services::disks::DataDisks;
 use cias_firstboot::state::step::Step;
 use cias_host::console::Console;
 use cias_host::needs_root;
+use cias_host::testing::sweep;
 use cias_machine::install::preinstall::disk_lock::DiskLock;
 use cias_machine::install::{preinstall, unattended};
 
@@ -84,19 +85,15 @@ fn cut_everywhere(
 
     // Cut by name too: disks are formatted in parallel, so a number is not always the same point.
     let names: std::collections::BTreeSet<&str> = text.lines().collect();
-    let points: Vec<String> = (1..=count)
+    let mut points: Vec<String> = sweep(1..=count)
         .map(|number| format!("#{number}"))
-        .chain(
-            names
-                .into_iter()
-                .chain(stand_in_points.iter().copied())
-                .map(str::to_owned),
-        )
         .collect();
+    points.extend(sweep(names).map(str::to_owned));
+    points.extend(stand_in_points.iter().copied().map(str::to_owned));
     let dir = uninterrupted.root().to_str().unwrap();
 
     let next_point = AtomicUsize::new(0);
-    let missed = AtomicUsize::new(0);
+    let first_missed = AtomicUsize::new(usize::MAX);
     std::thread::scope(|scope| {
         for _ in 0..4 {
             scope.spawn(|| {
@@ -105,8 +102,10 @@ fn cut_everywhere(
                     let own_point = point.replace(dir, machine.root().to_str().unwrap());
                     let (cut, printed) = run_child(&machine, name, Some(&own_point));
                     // A busy disk causes retries, so the number of points varies between runs.
-                    if cut == Some(0) && point.starts_with('#') {
-                        missed.fetch_add(1, Ordering::SeqCst);
+                    if cut == Some(0)
+                        && let Some(number) = point.strip_prefix('#')
+                    {
+                        first_missed.fetch_min(number.parse().unwrap(), Ordering::SeqCst);
                         continue;
                     }
                     assert_eq!(
@@ -129,7 +128,8 @@ fn cut_everywhere(
             });
         }
     });
-    let missed = missed.into_inner();
+    // A run that ends before one number also ends before all higher ones.
+    let missed = (count + 1).saturating_sub(first_missed.into_inner());
     assert!(
         missed * 4 < count,
         "{missed} of {count} numbers were not reached"

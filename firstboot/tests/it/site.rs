@@ -10,6 +10,7 @@ use std::ops::Range;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
+use cias_host::testing::sweep;
 use cias_site::schema::{SITE_KEYS, SiteKey};
 use cias_site::tables::InstallerTables;
 use cias_site::{Finding, LoadedSite, Site, changes};
@@ -384,7 +385,7 @@ fn damaged_text_gives_findings_and_never_a_panic() {
     let text = fs::read_to_string(cases_dir().join("good/one-file-rsa.toml")).unwrap();
     let extra = fs::read_to_string(cases_dir().join("good/everything.toml")).unwrap();
     for text in [text, extra] {
-        for (at, character) in text.char_indices().step_by(31) {
+        for (at, character) in sweep(text.char_indices().step_by(31)) {
             // Truncate the text here, or replace this character.
             let rest = &text[at + character.len_utf8()..];
             let damaged = ["", "\"", "[", "=", "\n", "\u{20ac}", "\0"]

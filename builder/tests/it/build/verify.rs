@@ -10,6 +10,7 @@ use cias_builder::formats::iso9660::{BLOCK_BYTES, ByteSource, EntryKind, IsoEntr
 use cias_builder::io::progress::Progress;
 use cias_host::interrupt::Interrupt;
 use cias_host::outcome::ErrorClass;
+use cias_host::testing::sweep;
 use cias_site::region;
 
 use crate::bench::{HASH, TestBench};
@@ -119,7 +120,7 @@ fn one_flipped_bit_in_any_stock_file_is_found_and_the_file_is_named() {
             4096
         };
 
-        for at in (0..64).step_by(step).chain([new.stored_size() - 1]) {
+        for at in sweep((0..64).step_by(step)).chain([new.stored_size() - 1]) {
             // The ISO reader already rejects an invalid catalog, and does not know its file name.
             let wanted = if old.path.ends_with("/boot.cat") && at < 33 {
                 "boot"
@@ -138,10 +139,10 @@ fn every_flipped_bit_of_the_sites_region_is_found() {
     let (_bench, bytes, image) = built();
     let entry = image.get(region::REGION_PATH).unwrap();
     let size = region::REGION_SIZE as u64;
-    for at in (0..40)
+    let offsets = (0..40)
         .chain((40..size).step_by(5003))
-        .chain(size - 32..size)
-    {
+        .chain(size - 32..size);
+    for at in sweep(offsets) {
         assert_detected(flipped(&bytes, entry, at), region::REGION_PATH);
     }
 }

@@ -10,10 +10,12 @@ mod captured_log;
 pub mod cluster;
 mod skip;
 pub mod sources;
+mod sweep;
 mod tree;
 
 pub use captured_log::CapturedLog;
 pub use skip::{has_program, is_root, skip};
+pub use sweep::sweep;
 pub use tree::Tree;
 
 use crate::outcome::ErrorClass;
