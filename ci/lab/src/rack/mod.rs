@@ -91,7 +91,7 @@ pub(crate) fn postpone_backups(site: &mut DocumentMut) {
 }
 
 /// Whether the site has `moosefs.closed`, which releases up to 0.3.0 do not know.
-fn decides_storage_access(site: &DocumentMut) -> bool {
+pub(crate) fn decides_storage_access(site: &DocumentMut) -> bool {
     site.get("moosefs")
         .is_some_and(|section| section.get("closed").is_some())
 }

@@ -92,6 +92,7 @@ const ON_BOTH_PLATFORMS: &[&str] = &[
     "declared-storage",
     "upgrade",
     "upgrade-second",
+    "upgrade-third",
     "database-corrupt",
     "databases-of-two",
     "two-histories",

@@ -1,10 +1,10 @@
-//! Two servers from today's media join a founder of the last release. Under a Master of either
+//! Two servers from today's media join a founder of release 0.3.0. Under a Master of either
 //! release, every node reports the others' problems, and each problem is mailed once.
 
 use anyhow::{Result, ensure};
 
 use super::alerts::{FAIL_SMART, wait_for_alert};
-use super::upgrade::{EARLIER_RELEASE_DIR, earlier_lab, earlier_version, todays_package};
+use super::upgrade::{THIRD_RELEASE_DIR, earlier_lab, earlier_version, todays_package};
 use crate::context::Lab;
 use crate::net::LabNetwork;
 use crate::rack::{GuestDisks, Rack, STATUS_PAGE_PORT};
@@ -16,7 +16,7 @@ const MISSED_BACKUP: &str = "[backup:101@pve-rack-a-0-1] warning";
 const FAILING_DISK: &str = "[smart:xvdb@pve-rack-a-1-2] failed";
 
 pub(super) fn run(lab: &Lab) -> Result<()> {
-    let directory = std::path::absolute(EARLIER_RELEASE_DIR)?;
+    let directory = std::path::absolute(THIRD_RELEASE_DIR)?;
     let earlier = earlier_lab(lab, &directory, &earlier_version(&directory)?)?;
     let net = LabNetwork::new()?;
     let mut rack = Rack::new(&earlier, &net, "alerts-mixed")?;

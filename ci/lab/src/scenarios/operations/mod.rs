@@ -217,7 +217,7 @@ pub(crate) const ALL: &[Scenario] = &[
     ),
     Scenario {
         name: "alerts-mixed",
-        description: "new nodes join a founder of the last release, and all report and alert; needs ci/earlier",
+        description: "new nodes join a founder of 0.3.0, and all report and alert; `lab ci alerts-mixed` compiles that release",
         image: ImageVariant::Services,
         run: mixed_alerts::run,
     },
@@ -349,7 +349,7 @@ pub(crate) const ALL: &[Scenario] = &[
     },
     Scenario {
         name: "upgrade",
-        description: "three nodes of an earlier release are upgraded with their MooseFS, go back, and elect Masters as a mixed cluster; needs ci/upgrade",
+        description: "three nodes of an earlier release are upgraded with their MooseFS, go back, and elect Masters as a mixed cluster; needs ci/earlier",
         image: ImageVariant::Services,
         run: upgrade::run,
     },
@@ -366,8 +366,14 @@ pub(crate) const ALL: &[Scenario] = &[
         run: upgrade::run_from_second_release,
     },
     Scenario {
+        name: "upgrade-third",
+        description: "the same from release 0.3.0, whose storage is open; `lab ci upgrade-third` compiles that release",
+        image: ImageVariant::Services,
+        run: upgrade::run_from_third_release,
+    },
+    Scenario {
         name: "upgrade-alone",
-        description: "a single node of an earlier release gets today's MooseFS while its guests write; needs ci/upgrade",
+        description: "a single node of an earlier release gets today's MooseFS while its guests write; needs ci/earlier",
         image: ImageVariant::Services,
         run: upgrade::run_alone,
     },

@@ -16,17 +16,20 @@ use super::day_two::{REQUIRES_AUTH, check_guest_writes, start_writer};
 use crate::base::ImageVariant;
 use crate::context::Lab;
 use crate::net::LabNetwork;
-use crate::rack::{DiskWriters, NODE_NAMES, Rack, STATUS_PAGE_PORT};
+use crate::rack::{DiskWriters, NODE_NAMES, Rack, STATUS_PAGE_PORT, decides_storage_access};
 use crate::site::ProgramsUnderTest;
 
-/// Where `ci/upgrade` puts the earlier programs.
-pub(super) const EARLIER_RELEASE_DIR: &str = "target/lab/earlier";
+/// Where `ci/earlier` puts the programs of the last release.
+const EARLIER_RELEASE_DIR: &str = "target/lab/earlier";
 
 /// Where the job `upgrade-first` puts the programs of [`FIRST_VERSION`].
 const FIRST_RELEASE_DIR: &str = "target/lab/first-release";
 
 /// Where the job `upgrade-second` puts the programs of 0.2.0.
 const SECOND_RELEASE_DIR: &str = "target/lab/second-release";
+
+/// Where the jobs `upgrade-third` and `alerts-mixed` put the programs of 0.3.0.
+pub(super) const THIRD_RELEASE_DIR: &str = "target/lab/third-release";
 
 /// This release ships no `MooseFS`, mounts it soft, and has no code for chunkservers.
 const FIRST_VERSION: &str = "0.1.0";
@@ -73,6 +76,11 @@ pub(crate) fn run_from_second_release(lab: &Lab) -> Result<()> {
         with_earlier_cluster(lab, name, SECOND_RELEASE_DIR, 1, upgrade_one_node)?;
     }
     Ok(())
+}
+
+pub(crate) fn run_from_third_release(lab: &Lab) -> Result<()> {
+    let name = "upgrade-third";
+    with_earlier_cluster(lab, name, THIRD_RELEASE_DIR, 3, upgrade_three_nodes)
 }
 
 /// A single node has no election, and no other chunkserver that serves meanwhile.
@@ -364,7 +372,9 @@ fn install_by_hand(rack: &Rack, index: usize) -> Result<()> {
 /// The nodes are healthy, and have what a new installation would have.
 fn check_upgraded(rack: &Rack) -> Result<()> {
     rack.wait_until_healthy(3)?;
-    rack.servers[0].run_expecting("cias doctor --patient", 1, &["the storage is open"])?;
+    if !decides_storage_access(&rack.site) {
+        rack.servers[0].run_expecting("cias doctor --patient", 1, &["the storage is open"])?;
+    }
     rack.wait_on(
         0,
         &format!("[ $(cias status | grep -c ' online  *{TODAYS_VERSION}$') = 3 ]"),
