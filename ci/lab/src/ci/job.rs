@@ -2,10 +2,13 @@
 
 use std::time::Duration;
 
-use super::results::{JobOutcome, JobResult};
+use super::results::{JobHistory, JobOutcome};
 
 /// The load that CI's machines can take, in percent of one processor.
 pub(super) const MACHINE_CAPACITY: f64 = 200.0;
+
+/// How long a job without a pass is assumed to take on a quick machine.
+const ASSUMED_DURATION: Duration = Duration::from_mins(10);
 
 /// How a job loads the machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -54,56 +57,53 @@ pub(super) struct CiJob {
     /// the machine's slowdown in `$SLOWER`.
     pub(super) command: String,
     pub(super) size: JobSize,
-    /// An estimate of the job's duration on a quick machine that also runs other jobs.
-    pub(super) seconds: u32,
-    /// That duration according to the job's last pass.
-    pub(super) measured: Option<Duration>,
-    /// The job may run beyond the budget.
-    pub(super) is_core: bool,
 }
 
 impl CiJob {
-    /// Takes the duration from `result`, unless the job has failed or was repeated.
-    pub(super) fn learn_duration(&mut self, result: &JobResult) {
-        if result.outcome == JobOutcome::Passed {
-            let factor = self.size.duration_factor(result.slowdown.max(1.0));
-            self.measured = Some(Duration::from_secs(result.seconds.into()).div_f64(factor));
+    pub(super) fn new(name: &str, size: JobSize, command: &str) -> Self {
+        Self {
+            name: name.to_owned(),
+            command: command.to_owned(),
+            size,
         }
     }
 
-    /// How long the job takes on a machine that is so many times slower than a quick one.
-    pub(super) fn expected_duration(&self, slowdown: f64) -> Duration {
-        let duration = self.measured.unwrap_or(self.estimate());
-        duration.mul_f64(self.size.duration_factor(slowdown))
+    /// The name without the platform or firmware. Jobs with the same subject take turns.
+    pub(super) fn subject(&self) -> &str {
+        let variants = ["@9", "-bios", "-uefi"];
+        let stem = variants.iter().find_map(|end| self.name.strip_suffix(end));
+        stem.unwrap_or(&self.name)
     }
 
-    /// The expected duration if the job must first fill the caches that its last run has found.
-    pub(super) fn cold_duration(&self, slowdown: f64) -> Duration {
-        let duration = self.measured.unwrap_or_default().max(self.estimate());
-        duration.mul_f64(self.size.duration_factor(slowdown))
-    }
-
-    fn estimate(&self) -> Duration {
-        Duration::from_secs(self.seconds.into())
+    /// How long the job takes on a machine that is so many times slower than a quick one, according
+    /// to its last pass.
+    pub(super) fn expected_duration(&self, history: &JobHistory, slowdown: f64) -> Duration {
+        let on_quick_machine = match history.last_result(&self.name) {
+            Some(last) if last.outcome == JobOutcome::Passed => {
+                let factor = self.size.duration_factor(last.slowdown.max(1.0));
+                Duration::from_secs(last.seconds.into()).div_f64(factor)
+            }
+            _ => ASSUMED_DURATION,
+        };
+        on_quick_machine.mul_f64(self.size.duration_factor(slowdown))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ci::list::job;
     use crate::ci::results::tests::result_on_day;
 
     #[test]
-    fn a_pass_on_a_slow_machine_corrects_the_estimate() {
-        let mut job = job("a", JobSize::OneProcessor, 400, String::new());
-        job.learn_duration(&result_on_day("a", JobOutcome::Failed, 1));
-        assert_eq!(job.expected_duration(1.0).as_secs(), 400);
+    fn only_a_pass_gives_the_duration_and_it_is_scaled_to_the_machine() {
+        let job = CiJob::new("a", JobSize::OneProcessor, "");
+        let mut history = JobHistory::default();
+        history.add(result_on_day("a", JobOutcome::Failed, 1));
+        assert_eq!(job.expected_duration(&history, 1.0), ASSUMED_DURATION);
 
-        let mut pass = result_on_day("a", JobOutcome::Passed, 1);
+        let mut pass = result_on_day("a", JobOutcome::Passed, 2);
         pass.slowdown = 2.0;
-        job.learn_duration(&pass);
-        assert_eq!(job.expected_duration(3.0).as_secs(), 150);
-        assert_eq!(job.cold_duration(1.0).as_secs(), 400);
+        history.add(pass);
+        assert_eq!(job.expected_duration(&history, 3.0).as_secs(), 150);
     }
 }

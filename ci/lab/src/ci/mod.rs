@@ -17,15 +17,17 @@ use anyhow::{Context, Result, ensure};
 use cias_host::outcome::ErrorClass;
 
 use self::job::CiJob;
-use self::process::JobProcess;
+use self::process::{JobProcess, TimeLimit};
 use self::results::{JobHistory, JobOutcome, JobResult};
 use self::revision::Revision;
-use self::schedule::TimeLeft;
 use crate::harness::install_run::PHASES_FILE;
 use crate::phases::PhaseTimes;
 
 /// How long an installation takes on a quick machine whose other processor is busy.
 const REFERENCE_INSTALL_TIME: Duration = Duration::from_mins(2);
+
+/// The slowdown of a slow machine. A few named jobs assume it, because measuring takes minutes.
+const ASSUMED_SLOWDOWN: f64 = 3.0;
 
 /// At most one job starts in this time, because a cluster is busiest while it boots.
 const START_INTERVAL: Duration = Duration::from_secs(5);
@@ -38,7 +40,7 @@ const SHARED_RESULTS: &str = "ci/results.jsonl";
 pub struct CiOptions {
     /// Only these jobs; NAME@9 is a scenario on Proxmox VE 9
     jobs: Vec<String>,
-    /// The time budget, which only the core may exceed; 0 skips all jobs, and by default all run
+    /// Run the core and some of the rotation within this time; by default each scenario runs once
     #[arg(long)]
     seconds: Option<u64>,
     /// Leave out the jobs that have passed with the same sources; documents do not count
@@ -47,13 +49,10 @@ pub struct CiOptions {
     /// Leave out the jobs that have passed at this commit or a later one
     #[arg(long, value_name = "COMMIT")]
     since: Option<String>,
-    /// Leave out the jobs that only a release needs, as a time budget does
-    #[arg(long)]
-    no_release_jobs: bool,
     /// Take over the newer results in another machine's results.jsonl
     #[arg(long, value_name = "FILE")]
     import: Vec<PathBuf>,
-    /// How many times slower than a quick machine this one is; by default it is measured
+    /// How many times slower than a quick machine this one is; measured unless jobs are named
     #[arg(long)]
     slower: Option<f64>,
     /// Only print the jobs in their order, with their last results
@@ -73,21 +72,21 @@ pub fn run(options: &CiOptions, work: &Path) -> Result<()> {
     let revision = Revision::of(Path::new("."))?;
 
     let mut waiting = select_jobs(options, &history)?;
-    let mut results = valid_passes(options, &waiting, &history, &revision)?;
-    waiting.retain(|job| !results.iter().any(|result| result.name == job.name));
+    let mut results = take_passed(&mut waiting, options, &history, &revision)?;
     if options.list {
         println!("{}", report::job_list(&waiting, &history));
-        let (_, duration) = schedule::simulate(waiting, 1.0, budget);
-        let minutes = duration.as_secs() / 60;
-        println!("a quick machine needs about {minutes} minutes for this run");
         return Ok(());
     }
 
-    if budget.is_zero() {
-        return conclude(results, &waiting);
-    }
-
-    let slowdown = options.slower.map_or_else(prepare_and_measure, Ok)?;
+    let slowdown = match options.slower {
+        Some(given) => given,
+        None if !options.jobs.is_empty() => ASSUMED_SLOWDOWN,
+        // The measurement alone could use the budget up.
+        None if budget < REFERENCE_INSTALL_TIME.mul_f64(ASSUMED_SLOWDOWN) => {
+            return conclude(results, &waiting);
+        }
+        None => prepare_and_measure()?,
+    };
     eprintln!("lab: this machine takes {slowdown:.1} times as long as a quick one");
     eprintln!("lab: the jobs' logs are in {}", directory.display());
 
@@ -109,16 +108,19 @@ pub fn run(options: &CiOptions, work: &Path) -> Result<()> {
             results.push(result);
         }
 
-        let left = TimeLeft::of(budget, start.elapsed());
-        let occupied: Vec<_> = running.iter().map(JobProcess::occupancy).collect();
-        if let Some(index) = schedule::next_job(&waiting, &occupied, left, slowdown) {
+        let left = budget.saturating_sub(start.elapsed());
+        let next = waiting
+            .iter()
+            .position(|job| job.expected_duration(&history, slowdown) < left);
+        let sizes = running.iter().map(JobProcess::size);
+        if let Some(index) = next
+            && schedule::fit_together(sizes.chain([waiting[index].size]), slowdown)
+        {
             let job = waiting.remove(index);
-            eprintln!(
-                "lab: {} begins at {} s",
-                job.name,
-                start.elapsed().as_secs()
-            );
-            running.push(JobProcess::start(job, &directory, slowdown, left.for_all)?);
+            let seconds = start.elapsed().as_secs();
+            eprintln!("lab: {} begins at {seconds} s", job.name);
+            let limit = TimeLimit::new(job.expected_duration(&history, slowdown), left, slowdown);
+            running.push(JobProcess::start(job, &directory, slowdown, limit)?);
         } else if running.is_empty() {
             break;
         }
@@ -143,31 +145,27 @@ fn conclude(mut results: Vec<JobResult>, waiting: &[CiJob]) -> Result<()> {
 }
 
 fn select_jobs(options: &CiOptions, history: &JobHistory) -> Result<Vec<CiJob>> {
-    let mut all = list::all_jobs();
-    for job in &mut all {
-        if let Some(result) = history.last_result(&job.name) {
-            job.learn_duration(result);
-        }
-    }
-
+    let all = list::all_jobs();
     if options.jobs.is_empty() {
-        if options.seconds.is_some() || options.no_release_jobs {
-            all.retain(|job| !list::RELEASE_JOBS.contains(&job.name.as_str()));
-            eprintln!("lab: left for a release: {}", list::RELEASE_JOBS.join(", "));
-        }
+        let seed = revision::commit_date(Path::new("."))?;
         if options.seconds.is_some() {
-            let seed = revision::commit_date(Path::new("."))?;
-            schedule::sort_for_budget(&mut all, history, &seed);
-        } else {
-            schedule::sort_for_full_run(&mut all, history);
+            let run = schedule::routine_run(all.clone(), history, &seed);
+            let others = all.iter().filter(|job| !run.contains(job));
+            let others: Vec<&str> = others.map(|job| job.name.as_str()).collect();
+            eprintln!("lab: left for other runs: {}", others.join(", "));
+            return Ok(run);
         }
-        return Ok(all);
+
+        let mut run = schedule::one_per_subject(all, history, &seed);
+        // Processors idle while a large job waits for small ones to end.
+        run.sort_by_key(|job| job.size);
+        return Ok(run);
     }
 
     let mut selected = Vec::new();
     for name in &options.jobs {
         let Some(job) = all.iter().find(|job| job.name == *name) else {
-            let message = format!("there is no job {name}: `lab ci --list` names them all");
+            let message = format!("there is no job {name}: see `lab ci --list`");
             return Err(ErrorClass::Usage.error(message));
         };
         selected.push(job.clone());
@@ -191,10 +189,11 @@ fn open_history(file: &Path, imports: &[PathBuf]) -> Result<JobHistory> {
     Ok(history)
 }
 
-/// The earlier passes of `jobs` that `--resume` or `--since` accepts.
-fn valid_passes(
+/// Removes the jobs from `waiting` that have a pass which `--resume` or `--since` accepts, and
+/// returns those passes. A pass on the other platform counts, unless the job is named or has failed.
+fn take_passed(
+    waiting: &mut Vec<CiJob>,
     options: &CiOptions,
-    jobs: &[CiJob],
     history: &JobHistory,
     current: &Revision,
 ) -> Result<Vec<JobResult>> {
@@ -206,11 +205,23 @@ fn valid_passes(
         (options.resume && tested.sources == current.sources) || commits.contains(&tested.commit)
     };
 
-    let passes = jobs
-        .iter()
-        .filter_map(|job| history.last_result(&job.name))
-        .filter(|result| result.outcome == JobOutcome::Passed && is_accepted(&result.revision));
-    Ok(passes.cloned().collect())
+    let all = list::all_jobs();
+    let mut passes = Vec::new();
+    for job in std::mem::take(waiting) {
+        let last = history.last_result(&job.name);
+        let has_failed = last.is_some_and(|last| last.outcome.is_failure());
+        let accepts_twin = options.jobs.is_empty() && !has_failed;
+        let pass = all
+            .iter()
+            .filter(|other| **other == job || (accepts_twin && other.subject() == job.subject()))
+            .filter_map(|other| history.last_result(&other.name))
+            .find(|result| result.outcome == JobOutcome::Passed && is_accepted(&result.revision));
+        match pass {
+            Some(pass) => passes.push(pass.clone()),
+            None => waiting.push(job),
+        }
+    }
+    Ok(passes)
 }
 
 /// Installs the emulated server that many scenarios begin with, and meanwhile makes the containers'

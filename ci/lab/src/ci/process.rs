@@ -7,16 +7,15 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 
-use super::job::CiJob;
+use super::job::{CiJob, JobSize};
 use super::results::{JobOutcome, JobResult};
 use super::revision::Revision;
-use super::schedule::Occupancy;
 use crate::backends::cgroup::ControlGroup;
 
-/// How long a job may run past the end of the budget.
-const OVERRUN_GRACE: Duration = Duration::from_mins(5);
+/// How long a quick machine may need to fill a job's caches, such as ZFS's kernel module.
+const CACHE_FILL_TIME: Duration = Duration::from_mins(10);
 
-/// A job counts as hung if it takes this many times longer than expected, plus [`OVERRUN_GRACE`].
+/// A job counts as hung if it takes this many times longer than expected, plus [`CACHE_FILL_TIME`].
 const HANG_FACTOR: u32 = 3;
 
 /// Exit code of `timeout` for a command whose time was over.
@@ -29,12 +28,22 @@ const SHOWN_LINES: usize = 220;
 const RUN_IN_GROUP: &str = "echo $$ >\"$0/cgroup.procs\" && exec \"$@\"";
 
 /// When a job is stopped, and what that means.
-fn time_limit(job: &CiJob, slowdown: f64, left: Duration) -> (Duration, JobOutcome) {
-    let until_hung = job.cold_duration(slowdown) * HANG_FACTOR;
-    if job.is_core || until_hung <= left {
-        (until_hung + OVERRUN_GRACE, JobOutcome::Hung)
-    } else {
-        (left + OVERRUN_GRACE, JobOutcome::OutOfTime)
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct TimeLimit {
+    duration: Duration,
+    outcome: JobOutcome,
+}
+
+impl TimeLimit {
+    /// The limit of a job of the `expected` duration, with so much of the budget `left`.
+    pub(super) fn new(expected: Duration, left: Duration, slowdown: f64) -> Self {
+        let until_hung = expected * HANG_FACTOR + CACHE_FILL_TIME.mul_f64(slowdown);
+        let (duration, outcome) = if until_hung <= left {
+            (until_hung, JobOutcome::Hung)
+        } else {
+            (left, JobOutcome::OutOfTime)
+        };
+        Self { duration, outcome }
     }
 }
 
@@ -57,11 +66,10 @@ impl JobProcess {
         job: CiJob,
         directory: &Path,
         slowdown: f64,
-        left: Duration,
+        limit: TimeLimit,
     ) -> Result<Self> {
         let log = directory.join(format!("{}.log", job.name));
         let output = File::create(&log).with_context(|| format!("writing {}", log.display()))?;
-        let (limit, outcome_at_limit) = time_limit(&job, slowdown, left);
 
         let control_group = ControlGroup::new()?;
         let child = Command::new("sh")
@@ -74,12 +82,13 @@ impl JobProcess {
                 "timeout",
                 "--kill-after=10",
             ])
-            .arg(limit.as_secs().to_string())
+            .arg(limit.duration.as_secs_f64().to_string())
             .args(["bash", "-xc", &job.command])
             .env("LAB", super::lab_program()?)
             .env("SLOWER", format!("{slowdown:.2}"))
             // An emulated server that misses a deadline gets a second attempt.
             .env("CI", "1")
+            .env("CIAS_FORBID_SKIPS", "1")
             .stdin(Stdio::null())
             .stdout(output.try_clone()?)
             .stderr(output)
@@ -92,16 +101,12 @@ impl JobProcess {
             slowdown,
             log,
             started_at: Instant::now(),
-            outcome_at_limit,
+            outcome_at_limit: limit.outcome,
         })
     }
 
-    pub(super) fn occupancy(&self) -> Occupancy {
-        let expected = self.job.expected_duration(self.slowdown);
-        Occupancy {
-            size: self.job.size,
-            remaining: expected.saturating_sub(self.started_at.elapsed()),
-        }
+    pub(super) fn size(&self) -> JobSize {
+        self.job.size
     }
 
     /// How the job has ended; `None` while it runs.
@@ -145,30 +150,24 @@ impl JobProcess {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ci::job::JobSize;
     use crate::wait;
 
-    fn job(command: &str, is_core: bool) -> CiJob {
-        CiJob {
-            name: "example".to_owned(),
-            command: command.to_owned(),
-            size: JobSize::OneProcessor,
-            seconds: 60,
-            measured: None,
-            is_core,
-        }
+    const AMPLE_TIME: TimeLimit = TimeLimit {
+        duration: Duration::from_hours(1),
+        outcome: JobOutcome::Hung,
+    };
+
+    fn job(command: &str) -> CiJob {
+        CiJob::new("example", JobSize::OneProcessor, command)
     }
 
     #[test]
-    fn only_the_end_of_the_budget_excuses_a_job_and_never_one_of_the_core() {
-        for (is_core, left, limit, outcome) in [
-            (false, 1, 6, JobOutcome::OutOfTime),
-            (false, 30, 8, JobOutcome::Hung),
-            (true, 0, 8, JobOutcome::Hung),
-        ] {
+    fn only_the_end_of_the_budget_excuses_a_job() {
+        for (left, limit, outcome) in [(2, 2, JobOutcome::OutOfTime), (30, 13, JobOutcome::Hung)] {
+            let duration = Duration::from_mins(limit);
             assert_eq!(
-                time_limit(&job("", is_core), 1.0, Duration::from_mins(left)),
-                (Duration::from_mins(limit), outcome)
+                TimeLimit::new(Duration::from_mins(1), Duration::from_mins(left), 1.0),
+                TimeLimit { duration, outcome }
             );
         }
     }
@@ -177,8 +176,8 @@ mod tests {
     fn the_processor_time_of_an_orphan_is_counted() {
         cias_host::needs_root!();
         let directory = tempfile::tempdir().unwrap();
-        let job = job("(ulimit -t 2; sh -c 'while :; do :; done' &) | cat", false);
-        let mut process = JobProcess::start(job, directory.path(), 1.0, Duration::MAX).unwrap();
+        let job = job("(ulimit -t 2; sh -c 'while :; do :; done' &) | cat");
+        let mut process = JobProcess::start(job, directory.path(), 1.0, AMPLE_TIME).unwrap();
         let result = wait::until(Duration::from_mins(5), || {
             process.poll(&Revision::default())
         });
@@ -195,8 +194,7 @@ mod tests {
             ("seq 400 >&2; exit 6", JobOutcome::Failed),
         ] {
             let mut process =
-                JobProcess::start(job(command, false), directory.path(), 1.0, Duration::MAX)
-                    .unwrap();
+                JobProcess::start(job(command), directory.path(), 1.0, AMPLE_TIME).unwrap();
             let result = wait::until(Duration::from_mins(1), || {
                 process.poll(&Revision::default())
             });
