@@ -5,8 +5,6 @@ mkdir -p target
 # Ctrl-C must not end tee, or whatever cleans up would die at its next line of output.
 exec > >(tee --ignore-interrupts "$log") 2>&1
 PATH=$PATH:${CARGO_HOME:-$HOME/.cargo}/bin
-# What is compiled once needs no cache for the next time.
-export CARGO_INCREMENTAL=0
 
 phase() {
     local name=$1 start=$SECONDS

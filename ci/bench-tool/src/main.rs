@@ -38,13 +38,10 @@ struct Cli {
     #[arg(long, default_value = "target/bench")]
     work: PathBuf,
     /// The cias-builder to measure
-    #[arg(long, default_value = "target/release/cias-builder")]
+    #[arg(long, default_value = "target/released/cias-builder")]
     builder: PathBuf,
     /// The static cias-firstboot
-    #[arg(
-        long,
-        default_value = "target/x86_64-unknown-linux-musl/release/cias-firstboot"
-    )]
+    #[arg(long, default_value = "target/released/cias-firstboot")]
     firstboot: PathBuf,
     /// Counted rounds of copy and build, and of storage, which has at most 3
     #[arg(long, default_value_t = 9)]

@@ -27,7 +27,7 @@ impl ProgramsUnderTest {
         let locate = |path: &Path| {
             path.canonicalize().map_err(|_| {
                 ErrorClass::MissingTool.error(format!(
-                    "{} is missing; `ci/build` makes it",
+                    "{} is missing; `ci/build released` makes it",
                     path.display()
                 ))
             })

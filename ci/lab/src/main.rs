@@ -22,11 +22,7 @@ struct Cli {
     #[arg(long, default_value = "target/lab", global = true)]
     work: PathBuf,
     /// The static program of the cluster's stand-ins
-    #[arg(
-        long,
-        default_value = "target/bin/pve-standins",
-        global = true
-    )]
+    #[arg(long, default_value = "target/bin/pve-standins", global = true)]
     standins: PathBuf,
     #[command(subcommand)]
     command: Command,
@@ -34,7 +30,7 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Makes the stand-in for the stock image and prints its path
+    /// Makes the stand-in for the stock image and the C packages of its nodes, and prints its path
     Base {
         /// Put this tree of the stock installer on the image
         #[arg(long)]
@@ -158,10 +154,7 @@ struct ProgramArgs {
     #[arg(long, default_value = "target/bin/cias-builder")]
     builder: PathBuf,
     /// The static cias-firstboot to test
-    #[arg(
-        long,
-        default_value = "target/bin/cias-firstboot"
-    )]
+    #[arg(long, default_value = "target/bin/cias-firstboot")]
     firstboot: PathBuf,
     /// The program that servers in containers run instead, such as a debug build with the cargo
     /// feature `failpoints`
@@ -194,12 +187,13 @@ fn run(cli: Cli) -> Result<()> {
             } else {
                 variant(services)
             };
-            let base = ensure_image(&base::BaseOptions {
+            let options = base::BaseOptions {
                 work: cli.work,
                 installer,
                 standins: cli.standins,
                 variant,
-            })?;
+            };
+            let base = base::shipped::compile_during(variant, || ensure_image(&options))?;
             println!("{}", base.iso.display());
             Ok(())
         }

@@ -5,14 +5,14 @@ use std::fs::{File, FileTimes};
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, SystemTime};
 
-use cias_host::{needs, needs_root};
+use cias_host::needs_root;
 use nix::sys::signal::{Signal, kill};
 use nix::sys::stat::Mode;
 use nix::unistd::{Pid, mkfifo};
 
 use crate::support::network::until;
 use crate::support::node::{Node, PINNED_FOUNDER};
-use crate::support::{is_under_old_target_filter, unmount_inherited};
+use crate::support::unmount_inherited;
 
 const BOOT_ID_FILE: &str = "proc/sys/kernel/random/boot_id";
 
@@ -198,10 +198,6 @@ fn a_read_only_file_system_is_named_and_nothing_is_begun() {
 /// after a power cut, and one whose directory is not synced may be the old one.
 #[test]
 fn the_journal_is_synced_before_its_rename_and_its_directory_afterwards() {
-    needs!(
-        !is_under_old_target_filter(),
-        "strace does not run under the filter of ci/old-target"
-    );
     let node = node();
     let run = node.command(&["run"], &[]);
     let trace = node.path("trace");

@@ -1,7 +1,6 @@
-//! The release binary. `ci/jobs` builds it and runs these tests with `-- --ignored`. To build it:
-//! `cargo build --release --target x86_64-unknown-linux-musl -p cias-firstboot`.
+//! The release binary. `ci/check-release` builds it, and runs these tests.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 
 use crate::support::program;
@@ -13,16 +12,8 @@ const DYNAMIC: u32 = 2;
 const INTERPRETER: u32 = 3;
 
 fn binary() -> PathBuf {
-    if let Some(shipped) = std::env::var_os("CIAS_SHIPPED") {
-        return shipped.into();
-    }
-    let built = PathBuf::from(env!("CARGO_BIN_EXE_cias-firstboot"));
-    let target = built
-        .ancestors()
-        .nth(2)
-        .map(Path::to_path_buf)
-        .unwrap_or_default();
-    target.join("x86_64-unknown-linux-musl/release/cias-firstboot")
+    let path = std::env::var_os("CIAS_SHIPPED");
+    path.expect("CIAS_SHIPPED names the release binary").into()
 }
 
 #[test]

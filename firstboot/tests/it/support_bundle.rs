@@ -272,7 +272,7 @@ fn without_enough_space_a_log_keeps_its_newest_lines_and_says_what_was_left_out(
         .unwrap();
     needs!(
         limited.status.code() != Some(77),
-        "the shell cannot limit file sizes under the filter of ci/old-target"
+        "the shell cannot limit file sizes"
     );
     assert!(
         limited.status.success(),

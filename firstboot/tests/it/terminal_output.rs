@@ -2,9 +2,6 @@
 
 use std::process::Command;
 
-use cias_host::needs;
-
-use crate::support::is_under_old_target_filter;
 use crate::support::node::{Node, PINNED_FOUNDER};
 
 const LOG: &str = "var/log/cias/firstboot.log";
@@ -85,10 +82,6 @@ fn verbose_also_prints_the_commands_that_are_run() {
 
 #[test]
 fn a_terminal_gets_colour_but_a_pipe_and_no_color_do_not() {
-    needs!(
-        !is_under_old_target_filter(),
-        "`script` needs system calls that the filter of ci/old-target denies"
-    );
     let node = Node::new("fresh-node", PINNED_FOUNDER);
     std::fs::remove_file(node.path("etc/cias/site.toml")).unwrap();
     let failing_run = node.line(&["run"]);

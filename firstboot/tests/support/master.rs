@@ -65,11 +65,6 @@ impl Master {
 
     /// Like [`Master::new`], with all timeouts divided by `speedup`.
     pub fn with_speedup(mode: &str, more_site: &str, speedup: u32) -> Option<Self> {
-        cias_host::needs!(
-            !super::is_under_old_target_filter(),
-            "Debian 12's OpenSSH does not run under the filter of ci/old-target",
-            None
-        );
         cias_host::needs_root!(None);
 
         // sshd rejects keys below a world-writable directory such as /tmp, and chroots to

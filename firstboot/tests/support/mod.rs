@@ -15,11 +15,6 @@ pub mod server;
 pub mod standins;
 pub mod terminal;
 
-/// Whether the tests run under the system-call filter of `ci/old-target` (docs/dev/target.md).
-pub fn is_under_old_target_filter() -> bool {
-    std::env::var_os("CARGO_TARGET_X86_64_UNKNOWN_LINUX_MUSL_RUNNER").is_some()
-}
-
 /// Whether the process with this directory in `/proc` has released its locks and ports. Its `exe`
 /// and `cmdline` go earlier, and its main thread can be a zombie while another thread still runs.
 pub fn has_ended(process: impl AsRef<std::path::Path>) -> bool {

@@ -115,7 +115,7 @@ impl Node {
         self.stub("cias-firstboot", Some(script));
     }
 
-    /// Runs `cias` with only the stand-ins on its `PATH`. ci/old-target sets `CIAS_SHIPPED` to test
+    /// Runs `cias` with only the stand-ins on its `PATH`. ci/check-release sets `CIAS_SHIPPED` to test
     /// the release binary instead.
     pub fn cias(&self, args: &[&str], env: &[(&str, &str)]) -> Output {
         self.command(args, env).output().unwrap()

@@ -15,7 +15,7 @@ use elf::{MAX_BYTES, NAME, TARGET};
 static EMBEDDED_NODE_PROGRAM: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/cias-firstboot"));
 
 /// Reads the node program at `given`, or else takes the embedded one. Without either, looks for it
-/// next to this program and in the cargo target directory.
+/// next to this program.
 pub(crate) fn load(given: Option<&Path>) -> Result<Cow<'static, [u8]>> {
     let path = match given {
         Some(path) => path.to_owned(),
@@ -55,20 +55,12 @@ fn read_limited(path: &Path) -> std::io::Result<Vec<u8>> {
 
 fn find_near_builder() -> Result<PathBuf> {
     let own_path = std::env::current_exe().context("finding this program")?;
-    let directory = own_path.parent().unwrap_or(Path::new("/"));
-    // target/debug/cias-builder -> target/x86_64-unknown-linux-musl/release/cias-firstboot
-    let built = directory.join("..").join(TARGET).join("release").join(NAME);
-    let candidates = [directory.join(NAME), built];
-
-    // A debug build leaves a dynamically linked one next to this program, which is of no use here.
-    let is_static =
-        |path: &&PathBuf| read_limited(path).is_ok_and(|bytes| elf::check(&bytes).is_ok());
-    candidates.iter().find(is_static).cloned().ok_or_else(|| {
-        ErrorClass::BadInput.error(format!(
-            "found no static {NAME} at {} nor at {}; build it with `cargo build --release -p \
-             {NAME} --target {TARGET}` or give it with --firstboot",
-            candidates[0].display(),
-            candidates[1].display()
-        ))
-    })
+    let path = own_path.with_file_name(NAME);
+    if !path.exists() {
+        return Err(ErrorClass::BadInput.error(format!(
+            "found no static {NAME} at {}; build it with `ci/build`, or give it with --firstboot",
+            path.display()
+        )));
+    }
+    Ok(path)
 }

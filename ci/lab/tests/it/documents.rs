@@ -16,7 +16,7 @@ use lab::shell_blocks::{ShellBlock, parse_document};
 use crate::{blocks, drift, look_alike, program, shell, standins};
 
 /// The programs that a block may call. The test runs as root, so any other needs the marker.
-const ALLOWED_PROGRAMS: [&str; 12] = [
+const ALLOWED_PROGRAMS: [&str; 11] = [
     "cargo",
     "cat",
     "cd",
@@ -28,7 +28,6 @@ const ALLOWED_PROGRAMS: [&str; 12] = [
     "mkdir",
     "openssl",
     "sha256sum",
-    "target/release/cias-builder",
 ];
 
 /// The end of each prompt of `init` and `openssl passwd`, with the answer. Every default is taken.
@@ -41,7 +40,7 @@ const PROMPT_ANSWERS: [(&str, &str); 6] = [
     ("(yes/no) ", "yes"),
 ];
 
-/// The slowest block builds the release.
+/// The slowest block may have to compile MooseFS.
 const BLOCK_TIMEOUT_SECONDS: &str = "600";
 
 /// Appended to the node's site file, to make the simulated node the founder.
@@ -113,7 +112,7 @@ fn blocks_and_markers_are_parsed() {
 }
 
 #[test]
-#[ignore = "builds the release; ci/jobs runs it after ci/build"]
+#[ignore = "needs the programs of ci/build; the job `documents` runs it"]
 fn the_documented_commands_succeed() {
     let directory = tempfile::tempdir().unwrap();
     let iso = look_alike::live_root(directory.path());
@@ -174,7 +173,7 @@ impl ReaderWorkspace {
         symlink(drift::root().join("docs"), here.join("docs")).unwrap();
         symlink(target_directory(), here.join("target")).unwrap();
         symlink(
-            target_directory().join("release/cias-builder"),
+            target_directory().join("bin/cias-builder"),
             bin.join("cias-builder"),
         )
         .unwrap();
@@ -190,7 +189,7 @@ impl ReaderWorkspace {
             ),
         );
 
-        let program = target_directory().join("x86_64-unknown-linux-musl/release/cias-firstboot");
+        let program = target_directory().join("bin/cias-firstboot");
         workspace.install_script(
             "cias",
             &format!(
@@ -247,11 +246,7 @@ fn answer_prompt(screen: &str) -> Option<String> {
     Some((*typed).to_owned())
 }
 
-/// Cargo's target directory.
+/// The directory in which `ci/build` makes `bin`.
 fn target_directory() -> PathBuf {
-    Path::new(env!("CARGO_BIN_EXE_old-target"))
-        .ancestors()
-        .nth(2)
-        .unwrap()
-        .to_path_buf()
+    drift::root().join("target")
 }
