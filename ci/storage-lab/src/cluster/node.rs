@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::ffi::OsStr;
 use std::fs::{self, File};
-use std::net::{Ipv4Addr, TcpStream};
+use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -194,12 +194,27 @@ impl Node {
 
     /// Opens a connection from this node.
     pub fn connect(&self, address: Ipv4Addr, port: u16) -> Result<TcpStream> {
+        let stream = self.in_network(move || TcpStream::connect((address, port)))?;
+        stream.set_read_timeout(Some(PATIENCE))?;
+        Ok(stream)
+    }
+
+    /// Opens a port of this node. The listener does not block.
+    pub fn listen(&self, port: u16) -> Result<TcpListener> {
+        let address = self.address();
+        let listener = self.in_network(move || TcpListener::bind((address, port)))?;
+        listener.set_nonblocking(true)?;
+        Ok(listener)
+    }
+
+    fn in_network<T: Send + 'static>(
+        &self,
+        open: impl FnOnce() -> std::io::Result<T> + Send + 'static,
+    ) -> Result<T> {
         let network = File::open(self.network())?;
         let inside = std::thread::spawn(move || {
             setns(network, CloneFlags::CLONE_NEWNET)?;
-            let stream = TcpStream::connect((address, port))?;
-            stream.set_read_timeout(Some(PATIENCE))?;
-            Ok(stream)
+            Ok(open()?)
         });
         inside
             .join()

@@ -28,8 +28,15 @@ impl Connection {
 
     /// Opens a session, which is a change with this `name` in it, and then asks a question.
     pub fn change_and_ask(cluster: &Cluster, name: &str) -> Result<Self> {
-        const NEW_SESSION: &[u8] = b"\x02\0\x04\x39\x0a";
         let mut client = Self::open(cluster.node(0), CLIENT_PORT)?;
+        client.open_session(name)?;
+        client.send(STATFS, &[0, 0, 0, 1])?;
+        Ok(client)
+    }
+
+    /// Returns the session's id.
+    pub fn open_session(&mut self, name: &str) -> Result<[u8; 4]> {
+        const NEW_SESSION: &[u8] = b"\x02\0\x04\x39\x0a";
         let length = u32::try_from(name.len() + 1)?.to_be_bytes();
         let body = [
             CLIENT_BLOB,
@@ -38,10 +45,8 @@ impl Connection {
             name.as_bytes(),
             b"\0\0\0\0\x02/\0",
         ];
-        client.send(REGISTER_CLIENT, &body.concat())?;
-        client.answer_to(REGISTER_CLIENT)?;
-        client.send(STATFS, &[0, 0, 0, 1])?;
-        Ok(client)
+        self.send(REGISTER_CLIENT, &body.concat())?;
+        Ok(self.answer_to(REGISTER_CLIENT)?[4..8].try_into()?)
     }
 
     pub fn send(&mut self, kind: u32, body: &[u8]) -> Result<()> {

@@ -2,6 +2,7 @@
 
 mod discards;
 pub mod freshness;
+mod lengths;
 mod queues;
 mod reads;
 

@@ -7,6 +7,7 @@ mod connection;
 mod copies;
 mod images;
 mod lab;
+mod late_requests;
 mod locks;
 mod master;
 mod memory;

@@ -35,9 +35,9 @@ fn paragraphs(patch: &str) -> Vec<&str> {
     description.trim_end().split("\n\n").collect()
 }
 
-fn trailer<'a>(patch: &'a str, key: &str) -> Option<&'a str> {
-    let mut trailers = paragraphs(patch).pop()?.lines();
-    trailers.find_map(|line| line.strip_prefix(key)?.strip_prefix(": "))
+fn trailers<'a>(patch: &'a str, key: &'a str) -> impl Iterator<Item = &'a str> {
+    let lines = paragraphs(patch).pop().unwrap_or_default().lines();
+    lines.filter_map(move |line| line.strip_prefix(key)?.strip_prefix(": "))
 }
 
 #[test]
@@ -49,7 +49,8 @@ fn each_patch_gives_its_reason_and_says_whether_it_suits_upstream() -> Result<()
             "{path} needs a subject, a reason and trailers"
         );
         assert!(
-            trailer(&patch, "Upstream")
+            trailers(&patch, "Upstream")
+                .next()
                 .is_some_and(|verdict| verdict == "suitable" || verdict.starts_with("no, ")),
             "{path} needs a trailer `Upstream: suitable` or `Upstream: no, REASON`"
         );
@@ -66,14 +67,20 @@ fn each_patch_names_a_test_of_its_own_that_exists() -> Result<()> {
         if !TESTED_SOURCES.iter().any(|source| path.starts_with(source)) {
             continue;
         }
-        let line = format!("::{}: test", trailer(&patch, "Test").unwrap_or_default());
-        let before = unclaimed.len();
-        unclaimed.retain(|test| !test.ends_with(&line));
+        let path = path.display();
         assert!(
-            unclaimed.len() + 1 == before,
-            "{} needs a trailer `Test: NAME` with a test of ci/storage-lab that no other patch names",
-            path.display()
+            trailers(&patch, "Test").next().is_some(),
+            "{path} needs a trailer `Test: NAME`"
         );
+        for name in trailers(&patch, "Test") {
+            let line = format!("::{name}: test");
+            let before = unclaimed.len();
+            unclaimed.retain(|test| !test.ends_with(&line));
+            assert!(
+                unclaimed.len() + 1 == before,
+                "{path} names {name}, which must be a test of ci/storage-lab that no other patch names"
+            );
+        }
     }
     Ok(())
 }

@@ -17,7 +17,7 @@ const LEASE: Duration = Duration::from_millis(250);
 
 /// A buffer that `O_DIRECT` accepts.
 #[repr(align(4096))]
-struct Page([u8; PAGE]);
+pub struct Page(pub [u8; PAGE]);
 
 /// The first byte of the page at `offset`, or `None` at the end of the file.
 pub fn read_byte(file: &File, offset: u64) -> Result<Option<u8>> {
