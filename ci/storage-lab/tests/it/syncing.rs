@@ -1,5 +1,6 @@
 //! What a chunkserver has acknowledged is on its disk.
 
+mod added_disks;
 mod peers;
 mod requests;
 mod torn;

@@ -1,13 +1,12 @@
 //! Stand-ins for a chunkserver's metadata server and client. They ask for one operation at a time,
 //! so that no later one can sync what an earlier one has left out.
 
-use std::fs::File;
+use std::collections::BTreeSet;
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use nix::sched::{CloneFlags, setns};
 use storage_lab::{Daemon::Chunkserver, Node, wait_until};
 
 pub const BLOCK: usize = 65536;
@@ -23,6 +22,8 @@ const NOP: usize = 0;
 const REGISTER: usize = 100;
 const CURRENT_LOAD: usize = 103;
 const MASTER_ACK: usize = 104;
+const CHUNK_LOST: usize = 105;
+const CHUNK_NEW: usize = 107;
 const REPLICATE: usize = 150;
 const CHUNKOP: usize = 152;
 const READ: usize = 200;
@@ -89,6 +90,11 @@ fn check_status(answer: &[u8]) -> Result<()> {
     Ok(())
 }
 
+fn chunk_ids(list: &[u8], entry_bytes: usize) -> impl Iterator<Item = u64> {
+    let entries = list.chunks(entry_bytes);
+    entries.filter_map(|entry| entry.first_chunk().copied().map(u64::from_be_bytes))
+}
+
 pub struct Master(Connection);
 
 impl Master {
@@ -103,22 +109,13 @@ impl Master {
 
     /// Opens the port for the node's running chunkserver.
     pub fn listen(node: &Node) -> Result<TcpListener> {
-        let address = node.address();
-        let pid = node.pid(Chunkserver).context("the chunkserver has ended")?;
-        let inside = std::thread::spawn(move || {
-            setns(
-                File::open(format!("/proc/{pid}/ns/net"))?,
-                CloneFlags::CLONE_NEWNET,
-            )?;
-            TcpListener::bind((address, MASTER_PORT))
-        });
-        let listener = inside.join().expect("the thread does not panic")?;
-        listener.set_nonblocking(true)?;
-        Ok(listener)
+        node.listen(MASTER_PORT)
     }
 
-    /// Waits until the chunkserver has registered, and takes new chunks.
-    pub fn accept(listener: &TcpListener) -> Result<Self> {
+    /// Waits until the chunkserver has registered and sent its reports. Also returns the chunks that
+    /// it has according to those.
+    pub fn register(listener: &TcpListener) -> Result<(Self, BTreeSet<u64>)> {
+        const LIST_OF_CHUNKS: u8 = 61;
         const END_OF_REGISTRATION: u8 = 62;
 
         let mut accepted = None;
@@ -129,7 +126,14 @@ impl Master {
         let mut connection = Connection(accepted.context("no connection")?.0);
         connection.0.set_read_timeout(Some(PATIENCE))?;
 
-        while connection.receive(&[REGISTER])?.1[0] != END_OF_REGISTRATION {
+        let mut chunks = BTreeSet::new();
+        loop {
+            let (_, body) = connection.receive(&[REGISTER])?;
+            match body[0] {
+                END_OF_REGISTRATION => break,
+                LIST_OF_CHUNKS => chunks.extend(chunk_ids(&body[1..], 12)),
+                _ => {}
+            }
             // Accepted by 4.57.5, with a timeout, the chunkserver's id and the file system's id.
             connection.send(
                 MASTER_ACK,
@@ -137,8 +141,24 @@ impl Master {
                 &[],
             )?;
         }
-        while connection.receive(&[CURRENT_LOAD])?.1.last() != Some(&0) {}
-        let mut master = Self(connection);
+        loop {
+            match connection.receive(&[CHUNK_NEW, CHUNK_LOST, CURRENT_LOAD])? {
+                (CHUNK_NEW, body) => chunks.extend(chunk_ids(&body, 12)),
+                (CHUNK_LOST, body) => {
+                    for chunk in chunk_ids(&body, 8) {
+                        chunks.remove(&chunk);
+                    }
+                }
+                // The last byte says whether more reports will follow.
+                (_, load) if load.ends_with(&[0]) => return Ok((Self(connection), chunks)),
+                _ => {}
+            }
+        }
+    }
+
+    /// Waits until the chunkserver has registered, and takes new chunks.
+    pub fn accept(listener: &TcpListener) -> Result<Self> {
+        let (mut master, _) = Self::register(listener)?;
         // A disk takes new chunks only some time after its scan.
         wait_until("a disk in service", || master.create(WHOLE).is_ok())?;
         master.delete(WHOLE)?;
