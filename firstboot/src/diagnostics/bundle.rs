@@ -13,12 +13,12 @@ use anyhow::{Context, Result, bail};
 use cias_host::files;
 use cias_host::system::Sysroot;
 use cias_platform::pmxcfs::synthetic;
+use cias_site::redact::SecretFilter;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use serde::Serialize;
 
 use super::excerpt::{Excerpt, GZIP_SUFFIX};
-use super::filter::SecretFilter;
 use super::sources::SourceFile;
 
 /// If no more than this many bytes of a file fit on the disk, the file is left out.

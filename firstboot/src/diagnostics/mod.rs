@@ -4,8 +4,6 @@
 mod bundle;
 pub(crate) mod doctor;
 mod excerpt;
-mod filter;
-mod heuristics;
 mod secrets;
 pub(crate) mod sources;
 
@@ -25,7 +23,7 @@ use cias_platform::cluster::members::Members;
 use cias_platform::pmxcfs::{MOUNT_POINT, TICKET_PUBLIC_KEY};
 use cias_platform::programs::quiet_runner;
 use cias_platform::{init, packages};
-use filter::SecretFilter;
+use cias_site::redact::SecretFilter;
 use serde::Serialize;
 
 use crate::converge::plan;

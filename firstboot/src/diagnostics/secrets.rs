@@ -8,9 +8,10 @@ use cias_platform::cluster;
 use cias_platform::pmxcfs;
 use cias_site::Site;
 use cias_site::decode::decode;
-use cias_site::redact::{is_secret_key, looks_like_key_material};
+use cias_site::redact::{
+    SecretFilter, is_secret_key, looks_like_key_material, secret_part_of_url, secret_values,
+};
 
-use super::filter::{MIN_SECRET_LENGTH, SecretFilter};
 use crate::cluster::enrol::kept_key::KEPT_JOIN_KEY_FILE;
 use crate::services::moosefs::auth;
 use crate::services::moosefs::password::MountPassword;
@@ -63,41 +64,10 @@ fn read_head(root: &Sysroot, path: &str) -> Vec<u8> {
 }
 
 fn secrets_of_site(site: &Site) -> Vec<Vec<u8>> {
-    let secrets = &site.secrets;
-    let mut all: Vec<String> = vec![
-        secrets.key.clone(),
-        secrets.join_key.clone(),
-        secrets.enrol_host_key.clone(),
-        secrets.vrrp_password.clone(),
-        site.site.root_password_hash.clone(),
-    ];
-    all.extend(secrets.relay_password.clone());
-    all.extend(secrets.disk_key.clone());
-    all.extend(secrets.storage.values().map(|it| it.value.clone()));
-    all.extend(secrets.api_user.values().cloned());
+    let mut all = secret_values(site);
     all.extend(auth::site_auth_code(site).ok());
     all.extend(MountPassword::ALL.iter().flat_map(|it| it.of(site)));
-    all.extend(secrets.gateway_password_hash.clone());
-    all.extend(
-        site.notify
-            .webhook
-            .iter()
-            .filter_map(|url| secret_part_of_url(url)),
-    );
     all.into_iter().map(String::into_bytes).collect()
-}
-
-/// The part of a URL that may be secret: all after the host, and the host, too, if that is very
-/// short.
-fn secret_part_of_url(url: &str) -> Option<String> {
-    let (_, rest) = url.split_once("://").unwrap_or(("", url));
-    let path = rest.find(['/', '?', '#']).map_or("", |at| &rest[at..]);
-    let secret = if path.len() < MIN_SECRET_LENGTH {
-        rest
-    } else {
-        path
-    };
-    (!path.trim_matches('/').is_empty()).then(|| secret.to_owned())
 }
 
 /// The secrets of a site file that may not even be TOML: the values of their keys, and all that may

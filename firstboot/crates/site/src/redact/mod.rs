@@ -1,10 +1,16 @@
-//! Removes the secrets from the text of a site file. Everything else stays as it was written.
+//! Removes the secrets from a site file or a log. Everything else stays as it was written.
+
+mod filter;
+mod heuristics;
 
 use std::ops::Range;
 
 use anyhow::{Result, anyhow};
 use toml_edit::{DocumentMut, TableLike, Value};
 
+use self::filter::MIN_SECRET_LENGTH;
+pub use self::filter::SecretFilter;
+use crate::Site;
 use crate::schema::SITE_KEYS;
 
 /// The text that replaces a secret.
@@ -25,6 +31,45 @@ pub fn is_secret_key(name: &str) -> bool {
 /// Whether `word` is long enough to be part of a secret key. Public SSH keys begin with `AAAA`.
 pub fn looks_like_key_material(word: &str) -> bool {
     word.len() >= 32 && !word.starts_with("AAAA")
+}
+
+/// The secrets that the site file holds, for a [`SecretFilter`].
+pub fn secret_values(site: &Site) -> Vec<String> {
+    let secrets = &site.secrets;
+    let mut all: Vec<String> = vec![
+        secrets.key.clone(),
+        secrets.join_key.clone(),
+        secrets.enrol_host_key.clone(),
+        secrets.vrrp_password.clone(),
+        site.site.root_password_hash.clone(),
+    ];
+    all.extend(secrets.relay_password.clone());
+    all.extend(secrets.disk_key.clone());
+    all.extend(secrets.storage.values().map(|it| it.value.clone()));
+    all.extend(secrets.api_user.values().cloned());
+    all.extend(secrets.gateway_password_hash.clone());
+    all.extend(
+        site.notify
+            .webhook
+            .iter()
+            .filter_map(|url| secret_part_of_url(url)),
+    );
+    let download = site.gateway.as_ref().and_then(|it| it.download.as_ref());
+    all.extend(download.and_then(|it| secret_part_of_url(&it.url)));
+    all
+}
+
+/// The part of a URL that may be secret: all after the host, and the host, too, if that is very
+/// short.
+pub fn secret_part_of_url(url: &str) -> Option<String> {
+    let (_, rest) = url.split_once("://").unwrap_or(("", url));
+    let path = rest.find(['/', '?', '#']).map_or("", |at| &rest[at..]);
+    let secret = if path.len() < MIN_SECRET_LENGTH {
+        rest
+    } else {
+        path
+    };
+    (!path.trim_matches('/').is_empty()).then(|| secret.to_owned())
 }
 
 /// The text of a site file without its secrets, including those in comments.

@@ -1,4 +1,4 @@
-//! Redacts secrets. Every text of a support bundle goes through this filter exactly once.
+//! Redacts secrets. Every text of a support bundle or a report goes through this filter exactly once.
 //!
 //! Any 16 consecutive bytes of a known secret are hidden, as text, base64 or hexadecimal, so that a
 //! part of it that was wrapped or cut off is hidden, too.
@@ -11,16 +11,15 @@ use aho_corasick::AhoCorasick;
 use anyhow::{Context, Result};
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE};
-use cias_site::redact::{PEM_BEGIN, PemScanner, REDACTED};
 
-use super::heuristics;
+use super::{PEM_BEGIN, PemScanner, REDACTED, heuristics};
 
 /// This many consecutive bytes of a secret are hidden wherever they appear.
 const WINDOW_SIZE: usize = 16;
 /// Every window contains a half window that begins at a multiple of this length in the line.
 const HALF_WINDOW_SIZE: usize = WINDOW_SIZE / 2;
 /// Shorter secrets are ignored, because they would hide half of every text.
-pub(crate) const MIN_SECRET_LENGTH: usize = 6;
+pub(super) const MIN_SECRET_LENGTH: usize = 6;
 /// Longer lines are left out as a whole, so that memory stays bounded.
 const MAX_LINE_LENGTH: usize = 256 << 10;
 /// A line with more keywords is hidden as a whole: checking the value after each could take very
@@ -39,7 +38,7 @@ enum SearchPattern {
     Pem,
 }
 
-pub(crate) struct SecretFilter {
+pub struct SecretFilter {
     windows: HashSet<[u8; WINDOW_SIZE]>,
     /// Most lines contain no half of any window, and that is quick to check.
     half_windows: HashSet<[u8; HALF_WINDOW_SIZE]>,
@@ -49,7 +48,7 @@ pub(crate) struct SecretFilter {
 
 impl SecretFilter {
     /// Hides `secrets` in all their forms. Each line of a secret counts as a secret, too.
-    pub(crate) fn new<'a>(secrets: impl IntoIterator<Item = &'a [u8]>) -> Result<Self> {
+    pub fn new<'a>(secrets: impl IntoIterator<Item = &'a [u8]>) -> Result<Self> {
         let mut spellings = HashSet::new();
         for secret in secrets {
             // The whole is needed as well, because a binary key has no meaningful lines.
@@ -85,7 +84,7 @@ impl SecretFilter {
     }
 
     /// Redacts one line. `pem` carries over whether the lines before it have left a PEM block open.
-    pub(crate) fn redact_line(&self, line: &[u8], pem: &mut PemScanner) -> Vec<u8> {
+    pub fn redact_line(&self, line: &[u8], pem: &mut PemScanner) -> Vec<u8> {
         let (text, newline) = line
             .strip_suffix(b"\n")
             .map_or((line, &b""[..]), |line| (line, b"\n"));
@@ -164,7 +163,7 @@ impl SecretFilter {
 
     /// Copies a text line by line, and redacts it. The first `skip` bytes are read, to keep track
     /// of PEM blocks, but they are not copied, nor is the line in which they end.
-    pub(crate) fn copy(&self, from: impl Read, mut to: impl Write, skip: u64) -> Result<()> {
+    pub fn copy(&self, from: impl Read, mut to: impl Write, skip: u64) -> Result<()> {
         let mut from = BufReader::with_capacity(MAX_LINE_LENGTH, from);
         let mut pem = PemScanner::default();
         let mut offset = 0;
@@ -196,7 +195,7 @@ impl SecretFilter {
         }
     }
 
-    pub(crate) fn redact_text(&self, text: &str) -> String {
+    pub fn redact_text(&self, text: &str) -> String {
         let mut pem = PemScanner::default();
         let lines = text
             .split_inclusive('\n')

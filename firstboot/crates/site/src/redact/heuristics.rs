@@ -109,7 +109,7 @@ pub(crate) fn value_after_keyword(
 
 #[cfg(test)]
 mod tests {
-    use cias_site::redact::{MAX_PEM_LINES, PemScanner};
+    use crate::redact::{MAX_PEM_LINES, PemScanner};
 
     use super::*;
 
