@@ -20,6 +20,7 @@ use std::os::unix::fs::MetadataExt;
 use anyhow::Result;
 use cias_host::system::Sysroot;
 use cias_site::installed;
+use cias_status_page::problem::FindingKind;
 use cias_status_page::promises::ProbeResult;
 use serde::Serialize;
 use votes::ElectionStatus;
@@ -229,10 +230,10 @@ impl NodeStatus {
 
         Ok(Self {
             agent,
+            health: read_health(root, votes.as_ref()),
             votes,
             site_maintenance: site_maintenance.unwrap_or(false),
             update_problem,
-            health: health::read_fresh(root).ok().map(|health| health.results),
             vip,
             error: status.error.clone().or(waiting_for),
             overdue: WaitRecord::read(root).overdue,
@@ -364,6 +365,20 @@ impl VipStatus {
             objection,
         })
     }
+}
+
+/// The probes' results are some seconds older than `votes`, so just after a takeover they still
+/// miss the Master.
+fn read_health(root: &Sysroot, votes: Option<&ElectionStatus>) -> Option<Vec<ProbeResult>> {
+    let mut results = health::read_fresh(root).ok()?.results;
+    if votes.is_some_and(|votes| votes.master.is_some()) {
+        for result in &mut results {
+            result
+                .problems
+                .retain(|it| it.kind != FindingKind::NoMaster);
+        }
+    }
+    Some(results)
 }
 
 fn read_update_problem(root: &Sysroot) -> Option<String> {

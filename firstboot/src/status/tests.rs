@@ -6,7 +6,8 @@ use cias_election::master::participant::ElectionPeer;
 use cias_election::master::state::ElectorPhase;
 use cias_election::master::voters::VoteWeights;
 use cias_election::master::wire::PeerStatus;
-use cias_status_page::promises::{Problem, Promise, PromiseState};
+use cias_status_page::promises::{HealthReading, Problem, Promise, PromiseState};
+use cias_status_page::readings::Reading;
 
 use super::*;
 use crate::cluster::ledger_store;
@@ -418,6 +419,31 @@ fn the_verdict_is_ok_only_if_nothing_is_wrong_or_unknown() {
             }]);
         });
     }
+}
+
+#[test]
+fn a_master_is_not_shown_beside_an_older_result_that_misses_it() {
+    let tree = Tree::from_text("/run/cias/other = x\n");
+    let missing = Problem::of_kind(FindingKind::NoMaster, "no-master", "no Master is heard");
+    let health = HealthReading {
+        results: vec![ProbeResult {
+            promise: Promise::Cluster,
+            probe: "no-master".into(),
+            problems: vec![missing],
+        }],
+        ..HealthReading::default()
+    };
+    Reading::now(health).publish(&tree.root()).unwrap();
+    let count_problems = |votes: &ElectionStatus| {
+        read_health(&tree.root(), Some(votes)).unwrap()[0]
+            .problems
+            .len()
+    };
+
+    let mut votes = status_of_three(|_| ()).votes.unwrap();
+    assert_eq!(count_problems(&votes), 0);
+    votes.master = None;
+    assert_eq!(count_problems(&votes), 1);
 }
 
 #[test]

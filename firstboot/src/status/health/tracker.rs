@@ -70,7 +70,7 @@ impl ProbeTracker {
 
     /// Drops the last outcome, while this node does not run the probe.
     pub(super) fn forget(&mut self) {
-        let message = "it is checked for the first time";
+        let message = "some checks have not run yet";
         let problem = Problem::new(PromiseState::Pending, self.probe.name, message);
         self.outcome = Some(vec![problem]);
         self.first_seen.clear();

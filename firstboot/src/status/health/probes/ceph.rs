@@ -252,7 +252,7 @@ fn outcome_for(promise: Promise) -> Outcome {
     let id = format!("{CEPH_PROBE}-{}", promise.as_str());
     match &*last_result() {
         CephResult::Unused => None,
-        CephResult::NotAsked => Some(vec![pending(id, "it is checked for the first time")]),
+        CephResult::NotAsked => Some(vec![pending(id, "some checks have not run yet")]),
         CephResult::Answered(problems, at) if clock::since(*at) < RESULT_LIFETIME => {
             let (_, share) = problems.iter().find(|(of, _)| *of == promise)?;
             Some(share.clone())
