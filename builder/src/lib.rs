@@ -16,4 +16,6 @@ pub mod image; // What one of our images contains.
 
 pub mod formats; // ISO 9660, squashfs, deb, boot menus, MBR, cpio and VMA.
 
+pub mod qemu; // QEMU's command line, process and monitor.
+
 pub mod io; // Copying, hashing, progress and output.

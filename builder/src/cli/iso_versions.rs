@@ -59,6 +59,7 @@ fn input_isos(command: &Command) -> Vec<&Path> {
         Command::Diff(args) => vec![&args.before, &args.after],
         Command::Customize(args) => vec![&args.iso],
         Command::Reset(args) => vec![&args.iso],
+        Command::Try(args) => vec![&args.iso],
         Command::Write(args) => vec![&args.iso],
         Command::Pxe(args) => args.iso.as_deref().into_iter().collect(),
         _ => Vec::new(),

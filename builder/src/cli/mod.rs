@@ -20,11 +20,12 @@ use crate::commands::node_program::NodeProgramArgs;
 use crate::commands::packages::args::PackagesArgs;
 use crate::commands::pxe::PxeArgs;
 use crate::commands::reset::ResetArgs;
+use crate::commands::trial::TryArgs;
 use crate::commands::watch::WatchArgs;
 use crate::commands::write::WriteArgs;
 use crate::commands::{
     build, check, customize, diff, forecast, gateway_image, init, inspect, node_program, packages,
-    pxe, reset, watch, write,
+    pxe, reset, trial, watch, write,
 };
 
 /// Remasters the ISO of Proxmox VE 3.2 or 9 so that servers install themselves
@@ -56,6 +57,8 @@ pub fn run(cli: Cli) -> Result<()> {
         Command::Diff(args) => diff::run(&args),
         Command::Customize(args) => customize::run(&args),
         Command::Reset(args) => reset::run(&args),
+        Command::Try(args) => trial::run(&args),
+        Command::RepositoryRelay => trial::repositories::relay_request(),
         Command::Write(args) => write::run(&args),
         Command::Pxe(args) => pxe::run(&args),
         Command::Watch(args) => watch::run(&args),
@@ -219,6 +222,27 @@ Exit codes: 0 written; 3 ISO was not made by `build`, or was changed since;
 Examples:
   cias-builder reset cluster.iso --out stock.iso")]
     Reset(ResetArgs),
+    /// Boot an ISO in throw-away VMs, and see whether a cluster forms
+    ///
+    /// The VMs get the disks, NICs and identities that the ISO's site asks for, and a network that
+    /// never touches your LAN. The trial waits for a green status page, cuts the Master's power,
+    /// and waits for the takeover. Warnings that the isolation causes are listed, and do not fail
+    /// it. A failure leaves a directory with consoles, screenshots and logs, without the site's
+    /// secrets. Needs QEMU 7.2 or later, but no root.
+    #[command(after_long_help = "\
+Exit codes: 0 passed; 1 an installation or a VM failed; 2 the options do not
+suit the site; 3 the ISO is not usable, or no VM can have the hardware that its
+site names; 4 QEMU is missing or too old; 5 too little memory or free space, or
+the report's directory exists; 6 the time is up; 130 interrupted.
+
+Examples:
+  cias-builder try cluster.iso
+  cias-builder try cluster.iso --servers 1 --keep
+  cias-builder try cluster.iso --json --report try-report")]
+    Try(TryArgs),
+    /// Serve one HTTP request of a VM for `try --allow-repositories`
+    #[command(hide = true)]
+    RepositoryRelay,
     /// Write an ISO to a USB drive
     ///
     /// Without DEVICE it lists the disks. A disk that is in use is refused, and you are asked

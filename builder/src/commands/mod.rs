@@ -13,5 +13,6 @@ pub mod packages;
 pub(crate) mod pxe;
 pub mod reset;
 mod site_urls;
+pub(crate) mod trial;
 pub(crate) mod watch;
 pub mod write;

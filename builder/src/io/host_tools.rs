@@ -62,6 +62,13 @@ pub const DNSMASQ: HostTool = HostTool {
     suse: Some("dnsmasq"),
 };
 
+pub(crate) const QEMU: HostTool = HostTool {
+    candidates: &["qemu-system-x86_64"],
+    debian: "qemu-system-x86",
+    fedora: Some("qemu-system-x86-core"),
+    suse: Some("qemu-x86"),
+};
+
 pub const SETPRIV: HostTool = HostTool::same_everywhere(&["setpriv"], "util-linux");
 
 /// iPXE with its own drivers, in the format of a Linux kernel.

@@ -49,7 +49,7 @@ impl IsoVersions {
         upstream.split('.').next()?.parse().ok()
     }
 
-    fn missing_daemons(&self) -> Vec<&'static str> {
+    pub(crate) fn missing_daemons(&self) -> Vec<&'static str> {
         let mut missing = DAEMON_PACKAGES.to_vec();
         missing.retain(|name| !self.0.contains_key(*name));
         missing

@@ -22,11 +22,7 @@ struct Cli {
     #[arg(long, default_value = "target/lab", global = true)]
     work: PathBuf,
     /// The static program of the cluster's stand-ins
-    #[arg(
-        long,
-        default_value = "target/bin/pve-standins",
-        global = true
-    )]
+    #[arg(long, default_value = "target/bin/pve-standins", global = true)]
     standins: PathBuf,
     #[command(subcommand)]
     command: Command,
@@ -158,10 +154,7 @@ struct ProgramArgs {
     #[arg(long, default_value = "target/bin/cias-builder")]
     builder: PathBuf,
     /// The static cias-firstboot to test
-    #[arg(
-        long,
-        default_value = "target/bin/cias-firstboot"
-    )]
+    #[arg(long, default_value = "target/bin/cias-firstboot")]
     firstboot: PathBuf,
     /// The program that servers in containers run instead, such as a debug build with the cargo
     /// feature `failpoints`

@@ -1,7 +1,7 @@
 //! `cias-builder watch`: follows the servers of a site from their installation into the cluster.
 
 mod observer;
-mod view;
+pub(super) mod view;
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -19,6 +19,8 @@ use view::SiteView;
 
 use crate::io::{output, runner};
 use crate::source::secrets::{SecretsArgs, findings_error};
+
+pub(super) const MAX_SNAPSHOT_BYTES: usize = 16 << 20;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -133,7 +135,8 @@ fn follow(args: &WatchArgs, site: &Site, timeout: Duration) -> Result<SiteView> 
     Ok(view)
 }
 
-fn print_change(line: &str, elapsed: Duration, to_stderr: bool) -> Result<()> {
+/// Returns the line as it was printed.
+pub(super) fn print_change(line: &str, elapsed: Duration, to_stderr: bool) -> Result<String> {
     let seconds = elapsed.as_secs();
     // Names and messages come from other computers.
     let line = format!(
@@ -144,7 +147,8 @@ fn print_change(line: &str, elapsed: Duration, to_stderr: bool) -> Result<()> {
     );
     if to_stderr {
         log::info!("{line}");
-        return Ok(());
+    } else {
+        output::print_text(&format!("{line}\n"))?;
     }
-    output::print_text(&(line + "\n"))
+    Ok(line)
 }

@@ -11,11 +11,10 @@ use cias_status_page::announcement::AnnouncementListener;
 use cias_status_page::client;
 use cias_status_page::snapshot::{Node, Snapshot};
 
+use super::MAX_SNAPSHOT_BYTES;
 use super::view::{SiteView, count_ready_nodes};
 use crate::commands::check::SitePlan;
 use crate::commands::site_urls::status_page_addresses;
-
-const MAX_SNAPSHOT_BYTES: usize = 16 << 20;
 
 /// Each node whose page is watched polls all others, so only a few are asked.
 const MAX_ASKED_NODES: usize = 8;

@@ -10,16 +10,16 @@ const NAME_WIDTH: usize = 17;
 
 /// The document of `watch --json`.
 #[derive(Default, Serialize)]
-pub(super) struct SiteView {
-    pub(super) ready_nodes: usize,
-    pub(super) servers: Vec<Node>,
-    status: Option<Snapshot>,
+pub(crate) struct SiteView {
+    pub(crate) ready_nodes: usize,
+    pub(crate) servers: Vec<Node>,
+    pub(crate) status: Option<Snapshot>,
     /// Why there is no `status`.
     status_error: Option<String>,
 }
 
 impl SiteView {
-    pub(super) fn new(page: Result<Snapshot, String>, announced: Vec<Node>) -> Self {
+    pub(crate) fn new(page: Result<Snapshot, String>, announced: Vec<Node>) -> Self {
         let mut view = Self::default();
         match page {
             Ok(snapshot) => {
@@ -39,7 +39,7 @@ impl SiteView {
         view
     }
 
-    pub(super) fn lines(&self) -> Vec<String> {
+    pub(crate) fn lines(&self) -> Vec<String> {
         let servers = self.servers.iter().map(|it| node_line(it, NAME_WIDTH));
         let cluster = self.status.iter().flat_map(cluster_lines);
         servers
@@ -50,20 +50,20 @@ impl SiteView {
     }
 
     /// What Ceph is doing or waiting for. That is no finding, and a note has no id.
-    pub(super) fn ceph_notes(&self) -> impl Iterator<Item = &String> {
+    pub(crate) fn ceph_notes(&self) -> impl Iterator<Item = &String> {
         let promises = self.status.iter().flat_map(|status| &status.promises);
         let notes = promises.flat_map(|promise| &promise.notes);
         notes.filter(|note| note.contains("Ceph") || note.contains("OSD"))
     }
 
     /// Whether so many `nodes` should have a pool in Ceph, and the page shows none.
-    pub(super) fn awaits_ceph(&self, site: &Site, nodes: usize) -> bool {
+    pub(crate) fn awaits_ceph(&self, site: &Site, nodes: usize) -> bool {
         let has_pool = self.status.as_ref().is_some_and(|it| it.ceph.is_some());
         site.ceph.enable && nodes >= ceph::MIN_NODES && !has_pool
     }
 
     /// The likeliest reason why too few nodes are ready.
-    pub(super) fn obstacle(&self) -> String {
+    pub(crate) fn obstacle(&self) -> String {
         let unready = self.servers.iter().filter(|server| !is_ready(server));
         if let Some(server) = unready.max_by_key(|server| server.level) {
             let reason = server.setup.as_ref().and_then(|it| it.reason.as_deref());
@@ -79,7 +79,7 @@ impl SiteView {
 }
 
 /// No node is ready while the cluster's quorum is missing or unknown.
-pub(super) fn count_ready_nodes(snapshot: &Snapshot) -> usize {
+pub(crate) fn count_ready_nodes(snapshot: &Snapshot) -> usize {
     let is_fresh = snapshot.sources.nodes.is_some_and(|it| !it.is_stale);
     if !is_fresh || snapshot.election.has_quorum != Some(true) {
         return 0;

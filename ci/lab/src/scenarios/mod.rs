@@ -33,6 +33,7 @@ mod status_page;
 mod system_volume;
 mod tagged_lan;
 mod three_nodes;
+pub(crate) mod trial;
 mod two_networks;
 mod zfs;
 
@@ -68,6 +69,8 @@ pub fn all() -> impl Iterator<Item = &'static Scenario> {
         &pve9_install::BIOS,
         &pve9_media::SCENARIO,
         &pve9_pxe::SCENARIO,
+        &trial::ON_PVE3,
+        &trial::ON_PVE9,
     ])
 }
 

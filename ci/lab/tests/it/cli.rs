@@ -60,6 +60,7 @@ const NOT_RUN: &[(&str, &str)] = &[
         "cias-builder pxe",
         "needs an ISO with a site, and a network",
     ),
+    ("cias-builder try", "needs an ISO that boots"),
     ("cias-builder watch", "needs a cluster"),
     ("cias-builder write", "overwrites a disk"),
 ];

@@ -1,22 +1,18 @@
 //! One virtual server: QEMU under emulation, with its console in a file.
 
 use std::fmt::Write as _;
-use std::fs::File;
-use std::io::Write;
-use std::os::unix::net::UnixStream;
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::path::Path;
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
+use cias_builder::qemu::QemuProcess;
 use nix::sys::signal::{Signal, kill};
-use nix::sys::stat::Mode;
-use nix::unistd::{Pid, mkfifo};
+use nix::unistd::Pid;
 use serde_json::json;
 
 use crate::backends::qemu::cpu_limit::CpuLimit;
 use crate::backends::qemu::hardware::{BootMedia, ServerHardware};
-use crate::backends::qemu::qmp::QmpClient;
 use crate::net::LabNetwork;
 use crate::wait;
 
@@ -49,9 +45,7 @@ pub(crate) enum BootSource<'a> {
 pub(crate) struct QemuGuest<'n> {
     net: &'n LabNetwork,
     taps: Vec<String>,
-    qemu: Child,
-    keyboard: File,
-    directory: PathBuf,
+    qemu: QemuProcess,
     name: String,
     /// Dropped after QEMU is killed: a control group can only be removed once its process has
     /// ended.
@@ -68,10 +62,6 @@ impl<'n> QemuGuest<'n> {
     ) -> Result<Self> {
         std::fs::create_dir_all(directory)
             .with_context(|| format!("making {}", directory.display()))?;
-        let file = |what: &str| directory.join(format!("{}.{what}", machine.name));
-        for old in ["console", "tty.in", "tty.out", "qmp"] {
-            crate::cache::remove(&file(old))?;
-        }
 
         let taps: Vec<String> = (0..machine.nics.len())
             .map(|index| format!("{}{index}", machine.name))
@@ -83,82 +73,45 @@ impl<'n> QemuGuest<'n> {
             command.args(slow_motion.command_prefix()?);
         }
         command.arg("qemu-system-x86_64");
-        command.args(machine.qemu_args());
 
-        let keyboard = create_serial_files(&file("tty.in"), &file("tty.out"), &file("console"))?;
-        command
-            .arg("-chardev")
-            .arg(format!("pipe,id=tty,path={}", file("tty").display()));
-        command.args([
-            "-serial",
-            "chardev:tty",
-            "-qmp",
-            &format!("unix:{},server=on,wait=off", file("qmp").display()),
-        ]);
-        command.args(match boot_source {
-            BootSource::Disk | BootSource::Network => Vec::new(),
-            BootSource::Media(medium) => medium.qemu_args(),
-            BootSource::SavedState(state) => {
-                ["-S", "-incoming", &format!("exec:cat {}", state.display())]
-                    .map(str::to_owned)
-                    .into()
+        let mut args = machine.qemu_args();
+        match boot_source {
+            BootSource::Disk | BootSource::Network => {}
+            BootSource::Media(media) => {
+                args.add_media(media);
+                args.end_at_reboot();
             }
-        });
+            BootSource::SavedState(state) => {
+                command.args(["-S", "-incoming", &format!("exec:cat {}", state.display())]);
+            }
+        }
 
         for ((index, mac), tap) in machine.nics.iter().enumerate().zip(&taps) {
             net.add_tap(tap)?;
-            command.args([
-                "-netdev",
-                &format!("tap,id=n{index},ifname={tap},script=no,downscript=no"),
-            ]);
             // Without its ROM a NIC starts nothing.
             let boot = if matches!(boot_source, BootSource::Network) && index == 0 {
                 "bootindex=0"
             } else {
                 "romfile="
             };
-            command.args([
-                "-device",
-                &format!("virtio-net-pci,id=nic{index},netdev=n{index},mac={mac},{boot}"),
-            ]);
+            let backend = format!("tap,ifname={tap},script=no,downscript=no");
+            args.add_nic(index, &backend, &format!("virtio-net-pci,mac={mac},{boot}"));
         }
         if taps.is_empty() {
-            command.args(["-nic", "none"]);
+            args.add("-nic", "none");
         }
 
-        let errors = File::create(file("qemu")).context("making QEMU's log")?;
-        let mut qemu = command
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(errors)
-            .spawn()
-            .context("starting QEMU")?;
-
-        let connected = wait::until(Duration::from_secs(30), || {
-            if qemu.try_wait()?.is_some() {
-                bail!(
-                    "QEMU did not start: {}",
-                    std::fs::read_to_string(file("qemu"))
-                        .unwrap_or_default()
-                        .trim()
-                );
-            }
-            Ok(UnixStream::connect(file("qmp")).ok())
-        })?;
-        connected.context("QEMU opened no monitor within 30 s")?;
+        let qemu = QemuProcess::start(command.args(args.0), &directory.join(&machine.name))?;
         let share = machine
             .cpu_percent
             .map(|percent| CpuLimit::apply(qemu.id(), percent))
             .transpose()?;
 
-        let directory = directory.to_owned();
         let name = machine.name.clone();
         let guest = Self {
             net,
             taps,
             qemu,
-            keyboard,
-            directory,
             name,
             _cpu_limit: share,
         };
@@ -173,8 +126,7 @@ impl<'n> QemuGuest<'n> {
 
     /// What the console showed so far, without colours and control characters.
     pub(crate) fn console(&self) -> String {
-        let bytes = std::fs::read(self.file("console")).unwrap_or_default();
-        strip_control_characters(&String::from_utf8_lossy(&bytes))
+        self.qemu.console()
     }
 
     /// Waits until the console shows `text`; past `limit` the error ends with its last lines.
@@ -199,9 +151,7 @@ impl<'n> QemuGuest<'n> {
                 if console.contains(GETTY_FOLLOWS) && last_enter.elapsed() >= PROMPT_RETRY_INTERVAL
                 {
                     last_enter = Instant::now();
-                    (&guest.keyboard)
-                        .write_all(b"\r")
-                        .context("pressing Enter")?;
+                    guest.qemu.send("\r")?;
                 }
                 Ok(None)
             },
@@ -223,7 +173,7 @@ impl<'n> QemuGuest<'n> {
 
     /// Fails if QEMU has ended or the guest has run out of memory.
     fn ensure_healthy(&mut self, what: &str) -> Result<()> {
-        if self.qemu.try_wait()?.is_some() {
+        if self.qemu.exit_status()?.is_some() {
             bail!(
                 "{}: QEMU ended while the lab waited for {what}\n{}",
                 self.name,
@@ -243,7 +193,7 @@ impl<'n> QemuGuest<'n> {
     /// Waits until QEMU ends: the guest has powered off, or has rebooted with the image in the
     /// drive.
     pub(crate) fn wait_for_exit(&mut self, limit: Duration) -> Result<()> {
-        if wait::until(limit, || Ok(self.qemu.try_wait()?))?.is_none() {
+        if wait::until(limit, || self.qemu.exit_status())?.is_none() {
             let picture = self.screenshot();
             let message = format!(
                 "{}: still running after {} s ({picture})\n{}",
@@ -258,9 +208,7 @@ impl<'n> QemuGuest<'n> {
 
     /// Types on the console.
     pub(crate) fn send(&mut self, text: &str) -> Result<()> {
-        self.keyboard
-            .write_all(text.as_bytes())
-            .with_context(|| format!("typing on the console of {}", self.name))
+        self.qemu.send(text)
     }
 
     /// Pulls the cable of a NIC, or puts it back. The bridge's port follows, and forgets what was
@@ -287,13 +235,13 @@ impl<'n> QemuGuest<'n> {
         command: &str,
         arguments: &serde_json::Value,
     ) -> Result<serde_json::Value> {
-        QmpClient::connect(&self.file("qmp"))?.run(command, arguments)
+        self.qemu.qmp(command, arguments)
     }
 
     /// The video card's text screen: 25 lines of 80 characters, each followed by a byte for its
     /// colour.
     pub(crate) fn screen(&self) -> Result<String> {
-        let memory = self.file("screen");
+        let memory = self.qemu.file("screen");
         self.qmp(
             "pmemsave",
             &json!({"val": 0xb8000, "size": 80 * 25 * 2, "filename": memory}),
@@ -367,14 +315,9 @@ impl<'n> QemuGuest<'n> {
         })
     }
 
-    fn file(&self, what: &str) -> PathBuf {
-        self.directory.join(format!("{}.{what}", self.name))
-    }
-
     fn screenshot(&self) -> String {
-        let picture = self.file("png");
-        match self.qmp("screendump", &json!({"filename": picture, "format": "png"})) {
-            Ok(_) => format!("screen in {}", picture.display()),
+        match self.qemu.screenshot() {
+            Ok(picture) => format!("screen in {}", picture.display()),
             Err(error) => format!("no screenshot: {error:#}"),
         }
     }
@@ -386,7 +329,7 @@ impl<'n> QemuGuest<'n> {
             .lines()
             .filter(|line| !line.trim().is_empty())
             .collect();
-        let mut text = format!("last lines of {}:", self.file("console").display());
+        let mut text = format!("last lines of {}:", self.qemu.file("console").display());
         for line in &lines[lines.len().saturating_sub(30)..] {
             let _ = write!(text, "\n  | {line}");
         }
@@ -430,55 +373,12 @@ pub(crate) fn wait_until_all<'n, T>(
 
 impl Drop for QemuGuest<'_> {
     fn drop(&mut self) {
-        // QEMU may have ended by itself, so errors are expected.
-        let _ = self.qemu.kill();
-        let _ = self.qemu.wait();
+        self.qemu.kill();
         crate::backends::qemu::slow_motion::clean_up(self.qemu.id());
         for tap in &self.taps {
             if let Err(error) = self.net.remove_port(tap) {
                 eprintln!("lab: {error:#}");
             }
         }
-    }
-}
-
-/// Creates the two files of a serial port, and returns the end to type into. QEMU writes straight to
-/// `console`, because its log of a socket repeats each character for which the socket had no room.
-fn create_serial_files(input: &Path, output: &Path, console: &Path) -> Result<File> {
-    File::create(console).with_context(|| format!("making {}", console.display()))?;
-    std::fs::hard_link(console, output).with_context(|| format!("making {}", output.display()))?;
-    mkfifo(input, Mode::S_IRWXU).with_context(|| format!("making {}", input.display()))?;
-
-    // Opening a pipe only for writing would wait for QEMU.
-    let keyboard = File::options().read(true).write(true).open(input);
-    keyboard.with_context(|| format!("opening {}", input.display()))
-}
-
-/// Text without escape sequences and control characters, but with its lines.
-fn strip_control_characters(text: &str) -> String {
-    let mut out = String::with_capacity(text.len());
-    let mut chars = text.chars().peekable();
-    while let Some(c) = chars.next() {
-        if c == '\u{1b}' {
-            if chars.next_if_eq(&'[').is_some() {
-                while chars.next().is_some_and(|c| !c.is_ascii_alphabetic()) {}
-            }
-        } else if c == '\n' || !c.is_control() {
-            out.push(c);
-        }
-    }
-    out
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn colours_and_control_characters_are_dropped() {
-        assert_eq!(
-            strip_control_characters("\u{1b}[33mwarn\u{1b}[0m\r\nnode login: \0LAB[1]"),
-            "warn\nnode login: LAB[1]"
-        );
     }
 }

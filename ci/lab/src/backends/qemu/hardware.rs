@@ -1,6 +1,9 @@
 //! The hardware of a virtual server, and the QEMU options for it.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
+
+pub(crate) use cias_builder::qemu::BootMedia;
+use cias_builder::qemu::QemuArgs;
 
 use crate::backends::qemu::modern_board::ModernBoard;
 use crate::backends::qemu::slow_motion::SlowMotion;
@@ -88,55 +91,19 @@ pub(crate) struct ServerHardware {
     pub(crate) modern_board: Option<ModernBoard>,
 }
 
-/// Whether the host can run servers with KVM. The device may exist without the processor's support,
-/// as in some sandboxes.
-pub(crate) fn has_kvm() -> bool {
-    let processors = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
-    let is_supported = processors
-        .split_whitespace()
-        .any(|flag| flag == "vmx" || flag == "svm");
-    is_supported
-        && std::fs::File::options()
-            .read(true)
-            .write(true)
-            .open("/dev/kvm")
-            .is_ok()
-}
-
 impl ServerHardware {
     /// QEMU's options, except for sockets, files and NICs, which differ from run to run.
-    pub(crate) fn qemu_args(&self) -> Vec<String> {
-        let mut args: Vec<String> = [
-            "-cpu",
-            "qemu64",
-            "-accel",
-            if self.uses_kvm {
-                "kvm"
-            } else {
-                "tcg,thread=multi,tb-size=256"
-            },
-            "-smp",
-            "1",
-            "-display",
-            "none",
-        ]
-        .map(str::to_owned)
-        .into();
+    pub(crate) fn qemu_args(&self) -> QemuArgs {
+        let mut args = QemuArgs::server(&self.serial, self.memory_mib, self.uses_kvm);
         match &self.modern_board {
-            Some(board) => args.extend(board.qemu_args()),
-            None => args.extend(["-M", "pc"].map(str::to_owned)),
+            Some(board) => board.add_to(&mut args),
+            None => args.add("-M", "pc"),
         }
 
-        let mut add = |name: &str, value: String| args.extend([name.to_owned(), value]);
-        add("-m", self.memory_mib.to_string());
-        add(
-            "-vga",
-            if self.has_video { "std" } else { "none" }.to_owned(),
-        );
-        add("-device", "virtio-rng-pci".to_owned());
-        add("-smbios", format!("type=1,serial={}", self.serial));
+        args.add("-vga", if self.has_video { "std" } else { "none" });
+        args.add("-device", "virtio-rng-pci");
         if let Some(clock) = &self.clock {
-            add("-rtc", format!("base={clock}"));
+            args.add("-rtc", format!("base={clock}"));
         }
 
         for (index, disk) in self.disks.iter().enumerate() {
@@ -145,7 +112,7 @@ impl ServerHardware {
             } else {
                 String::new()
             };
-            add(
+            args.add(
                 "-drive",
                 format!("if=none,id=d{index},{}", disk.drive_option()),
             );
@@ -157,60 +124,10 @@ impl ServerHardware {
                 )],
             };
             for device in devices {
-                add("-device", device);
+                args.add("-device", device);
             }
         }
         args
-    }
-}
-
-/// Install media that come first in the boot order, before the disks.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum BootMedia<'a> {
-    /// A CD in the drive.
-    Cd(&'a Path),
-    /// A USB drive.
-    UsbDrive(&'a Path),
-    /// A hard disk beside the server's own.
-    Disk(&'a Path),
-}
-
-impl BootMedia<'_> {
-    /// QEMU's options. `-no-reboot` ends QEMU at a reboot, which shows that the installation is
-    /// over.
-    pub(crate) fn qemu_args(self) -> Vec<String> {
-        let drive = |kind: &str, image: &Path| {
-            format!(
-                "if=none,id=medium,format=raw,readonly=on{kind},file={}",
-                image.display()
-            )
-        };
-        let args = match self {
-            Self::Cd(image) => {
-                vec![
-                    "-drive".to_owned(),
-                    drive(",media=cdrom", image),
-                    "-device".into(),
-                    "ide-cd,drive=medium,bootindex=0".into(),
-                ]
-            }
-            Self::UsbDrive(image) => vec![
-                "-drive".to_owned(),
-                drive("", image),
-                "-device".into(),
-                "qemu-xhci".into(),
-                "-device".into(),
-                "usb-storage,drive=medium,bootindex=0".into(),
-            ],
-            Self::Disk(image) => vec![
-                "-drive".to_owned(),
-                // An IDE disk can't be read-only; what is written to it is gone in the end.
-                drive("", image).replace("readonly=on", "snapshot=on"),
-                "-device".into(),
-                "ide-hd,drive=medium,bootindex=0".into(),
-            ],
-        };
-        args.into_iter().chain(["-no-reboot".to_owned()]).collect()
     }
 }
 

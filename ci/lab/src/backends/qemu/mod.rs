@@ -5,6 +5,5 @@ pub(crate) mod guest;
 pub(crate) mod hardware;
 pub(crate) mod image_file;
 pub(crate) mod modern_board;
-pub(crate) mod qmp;
 pub(crate) mod sibling;
 pub(crate) mod slow_motion;

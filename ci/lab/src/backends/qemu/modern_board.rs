@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
+use cias_builder::qemu::QemuArgs;
 
 use crate::base::KERNEL_ARGS;
 
@@ -56,8 +57,8 @@ impl ModernBoard {
         self
     }
 
-    /// QEMU's options for the chipset and the firmware.
-    pub(super) fn qemu_args(&self) -> Vec<String> {
+    /// Adds the options for the chipset and the firmware.
+    pub(super) fn add_to(&self, args: &mut QemuArgs) {
         let (machine, code) = match self.firmware {
             Firmware::Bios => ("-M q35", None),
             Firmware::Uefi => ("-M q35,smm=off", Some("OVMF_CODE_4M.fd")),
@@ -66,27 +67,26 @@ impl ModernBoard {
                 Some("OVMF_CODE_4M.secboot.fd"),
             ),
         };
-        let mut args: Vec<String> = machine.split(' ').map(str::to_owned).collect();
+        args.0.extend(machine.split(' ').map(str::to_owned));
         if let Some(code) = code {
-            args.extend([
-                "-drive".to_owned(),
+            args.add(
+                "-drive",
                 format!("if=pflash,format=raw,readonly=on,file={OVMF_DIRECTORY}/{code}"),
-                "-drive".to_owned(),
+            );
+            args.add(
+                "-drive",
                 format!("if=pflash,format=raw,file={}", self.variables.display()),
-            ]);
+            );
         }
         if let Some(directory) = &self.kernel_directory {
             // With fixed addresses, QEMU translates each library only once.
             let line = format!("{KERNEL_ARGS} norandmaps init_on_alloc=0 cryptomgr.notests");
-            args.extend(["-cpu", "Westmere", "-append", &line].map(str::to_owned));
+            args.emulate_processor_for_ceph();
+            args.add("-append", line);
             for (option, file) in [("-kernel", "vmlinuz"), ("-initrd", "initrd.img")] {
-                args.extend([
-                    option.to_owned(),
-                    directory.join(file).display().to_string(),
-                ]);
+                args.add(option, directory.join(file).display().to_string());
             }
         }
-        args
     }
 
     /// The values of `-device` for the drive `d<index>`: one namespace behind two controllers, so

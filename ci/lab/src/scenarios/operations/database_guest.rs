@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
 
 use anyhow::{Context, Result, bail, ensure};
+use cias_builder::qemu::QmpClient;
 use cias_host::runner::{Command, HostRunner, Runner};
 use cias_platform::Platform;
 use cias_platform::storage::parse_storage_cfg;
@@ -14,7 +15,6 @@ use nix::sys::stat::{major, minor};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::backends::qemu::qmp::QmpClient;
 use crate::base;
 use crate::rack::{GuestDisks, Rack, RackServer};
 

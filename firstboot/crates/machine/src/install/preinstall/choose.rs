@@ -536,7 +536,7 @@ fn has_serial(disk: &Disk, all: &[Disk], wanted: &str) -> bool {
 }
 
 /// Does `text` fit a pattern with `*` (any characters) and `?` (one)?
-pub(crate) fn glob_matches(pattern: &str, text: &str) -> bool {
+pub fn glob_matches(pattern: &str, text: &str) -> bool {
     let text: Vec<char> = text.chars().collect();
 
     // row[n]: whether the pattern so far matches the first n characters.

@@ -42,7 +42,7 @@ use crate::facts::ServerFacts;
 use crate::facts::disks::{Disk, DiskSource};
 
 /// The directory for all files of the installation, since the installer's own root is read-only.
-pub(crate) const WORK_DIR: &str = "/tmp/cias";
+pub const WORK_DIR: &str = "/tmp/cias";
 
 /// The seconds in which a person can read that a part of the shared storage is about to be erased.
 const MIN_COUNTDOWN_FOR_CHUNKS: u16 = 60;

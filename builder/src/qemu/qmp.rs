@@ -9,13 +9,13 @@ use anyhow::{Context, Result, bail};
 use serde_json::{Value, json};
 
 /// A connection after the handshake.
-pub(crate) struct QmpClient {
+pub struct QmpClient {
     reader: BufReader<UnixStream>,
 }
 
 impl QmpClient {
     /// Connects to the socket of a running QEMU.
-    pub(crate) fn connect(socket: &Path) -> Result<Self> {
+    pub fn connect(socket: &Path) -> Result<Self> {
         let stream = UnixStream::connect(socket)
             .with_context(|| format!("connecting to {}", socket.display()))?;
         stream
@@ -31,7 +31,7 @@ impl QmpClient {
     }
 
     /// Runs a command and returns its result.
-    pub(crate) fn run(&mut self, command: &str, arguments: &Value) -> Result<Value> {
+    pub fn run(&mut self, command: &str, arguments: &Value) -> Result<Value> {
         let request = json!({"execute": command, "arguments": arguments});
         writeln!(self.reader.get_mut(), "{request}")
             .with_context(|| format!("sending {command} to QEMU"))?;

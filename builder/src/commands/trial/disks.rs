@@ -1,0 +1,195 @@
+//! The disks of a VM that fit the site's rules. Pure.
+
+use anyhow::{Context, Result};
+use cias_machine::install::preinstall::choose::glob_matches;
+use cias_site::values::wwn_digits;
+use cias_site::{DiskFilter, Site};
+
+use super::server::needs_full_size_master;
+use crate::qemu::escape;
+
+const DISK_GIB: u32 = 32;
+
+/// Enough for a Master, and for Proxmox's volumes beside those that the site sizes.
+const LARGE_DISK_GIB: u32 = 80;
+
+/// Too small for any installer.
+const FILLER_BYTES: u64 = 1 << 20;
+
+const MAX_DISKS_PER_BUS: u8 = 16;
+
+/// The lengths of these fields in QEMU's devices.
+const MAX_SERIAL_BYTES: usize = 20;
+const MAX_SCSI_SERIAL_BYTES: usize = 36;
+const MAX_SCSI_MODEL_BYTES: usize = 16;
+const WWN_DIGITS: usize = 16;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum DiskBus {
+    Virtio,
+    Scsi,
+    Nvme,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum DiskRole {
+    System,
+    /// Takes a name such as `/dev/sda` during the installation, so that a system disk gets the next.
+    Filler,
+    /// Is attached after the installation, so that no rule for the system disk can choose it.
+    Data,
+}
+
+#[derive(Debug)]
+pub(super) struct DiskPlan {
+    pub(super) role: DiskRole,
+    pub(super) bytes: u64,
+    pub(super) bus: DiskBus,
+    position: u8,
+    serial: String,
+    model: Option<String>,
+    wwn: Option<String>,
+}
+
+impl DiskPlan {
+    fn new(role: DiskRole, bytes: u64, serial: String) -> Self {
+        Self {
+            role,
+            bytes,
+            bus: DiskBus::Virtio,
+            position: 0,
+            serial,
+            model: None,
+            wwn: None,
+        }
+    }
+
+    /// Whether a disk on `bus` can report this serial number, model and world wide name.
+    fn fits(&self, bus: DiskBus) -> bool {
+        if bus != DiskBus::Scsi {
+            return self.serial.len() <= MAX_SERIAL_BYTES
+                && self.model.is_none()
+                && self.wwn.is_none();
+        }
+        self.serial.len() <= MAX_SCSI_SERIAL_BYTES
+            && self
+                .model
+                .as_ref()
+                .is_none_or(|it| it.len() <= MAX_SCSI_MODEL_BYTES)
+            && self.wwn.as_ref().is_none_or(|it| it.len() == WWN_DIGITS)
+    }
+
+    /// This disk at the first free position whose path matches the pattern `path`.
+    fn placed(self, path: &str, others: &[Self]) -> Option<Self> {
+        for bus in [DiskBus::Virtio, DiskBus::Scsi, DiskBus::Nvme] {
+            for position in 0..MAX_DISKS_PER_BUS {
+                let is_free = others
+                    .iter()
+                    .all(|it| (it.bus, it.position) != (bus, position));
+                if is_free && self.fits(bus) && glob_matches(path, &device_path(bus, position)) {
+                    return Some(Self {
+                        bus,
+                        position,
+                        ..self
+                    });
+                }
+            }
+        }
+        None
+    }
+
+    /// The value of `-device`, without the drive.
+    pub(super) fn device(&self) -> String {
+        let serial = escape(&self.serial);
+        let mut properties = vec![match self.bus {
+            DiskBus::Virtio => format!("virtio-blk-pci,serial={serial}"),
+            DiskBus::Scsi => format!("scsi-hd,serial={serial},device_id={serial}"),
+            DiskBus::Nvme => format!("nvme,serial={serial}"),
+        }];
+        properties.extend(
+            self.model
+                .iter()
+                .map(|it| format!("product={}", escape(it))),
+        );
+        properties.extend(self.wwn.iter().map(|it| format!("wwn=0x{it}")));
+        properties.join(",")
+    }
+}
+
+fn device_path(bus: DiskBus, position: u8) -> String {
+    let letter = char::from(b'a' + position);
+    match bus {
+        DiskBus::Virtio => format!("/dev/vd{letter}"),
+        DiskBus::Scsi => format!("/dev/sd{letter}"),
+        DiskBus::Nvme => format!("/dev/nvme{position}n1"),
+    }
+}
+
+/// The disks of the server `number`, in the order in which the kernel names them.
+pub(super) fn plan_disks(site: &Site, filter: &DiskFilter, number: usize) -> Result<Vec<DiskPlan>> {
+    let mut disks = Vec::new();
+    for half in 0..=usize::from(site.install.filesystem.is_mirror()) {
+        let own = |values: Vec<&str>| values.get(half).or(values.first()).map(ToString::to_string);
+        let serial = own(filter.serials()).unwrap_or(format!("TRY{number}-SYSTEM{half}"));
+        let mut disk = DiskPlan::new(DiskRole::System, system_disk_bytes(site, filter), serial);
+        disk.model = filter.model.as_deref().map(example_of);
+        disk.wwn = own(filter.wwns()).map(|it| wwn_digits(&it).to_owned());
+
+        let placed = disk.placed(own(filter.paths()).as_deref().unwrap_or("*"), &disks);
+        disks.push(placed.context("no disk of QEMU fits install.disk")?);
+    }
+
+    let taken: Vec<_> = disks.iter().map(|it| (it.bus, it.position)).collect();
+    for (bus, position) in taken {
+        for earlier in 0..position {
+            let filler = DiskPlan::new(
+                DiskRole::Filler,
+                FILLER_BYTES,
+                format!("FILLER{}", disks.len()),
+            );
+            disks.extend(filler.placed(&device_path(bus, earlier), &disks));
+        }
+    }
+
+    if site.disks.system_volume_gib.is_none() {
+        let mut disk = DiskPlan::new(
+            DiskRole::Data,
+            u64::from(DISK_GIB) << 30,
+            format!("TRY{number}-DATA"),
+        );
+        disk.model = site
+            .disks
+            .models
+            .iter()
+            .map(|it| example_of(it))
+            .min_by_key(String::len);
+        disks.push(
+            disk.placed("*", &disks)
+                .context("no disk of QEMU fits disks.match")?,
+        );
+    }
+    disks.sort_by_key(|disk| (disk.bus, disk.position));
+    Ok(disks)
+}
+
+fn system_disk_bytes(site: &Site, filter: &DiskFilter) -> u64 {
+    let size = |name| site.install.size_gib(name).unwrap_or(0);
+    let reserved = size("swapsize") + size("minfree") + site.disks.system_volume_gib.unwrap_or(0);
+    let gib = if reserved > 0 || needs_full_size_master(site) {
+        // Swap may take half of a disk, and the root volume grows with it.
+        LARGE_DISK_GIB + 2 * reserved
+    } else {
+        DISK_GIB
+    };
+    let gib = gib.max(size("hdsize")).max(filter.min_gib.unwrap_or(0));
+    u64::from(gib.min(filter.max_gib.unwrap_or(u32::MAX))) << 30
+}
+
+/// A short model that matches `pattern`. The kernel drops the blanks at a model's ends.
+fn example_of(pattern: &str) -> String {
+    let shortest = pattern.replace('*', "").replace('?', "X");
+    if shortest.is_empty() || shortest.trim() != shortest {
+        return pattern.replace(['*', '?'], "X");
+    }
+    shortest
+}
