@@ -1,6 +1,7 @@
 //! Runs the shell steps of the pipelines in docs/examples/ci.
 //!
-//! Stand-in: `sudo` and `apt-get` are scripts, and the .deb is a script that calls the builder.
+//! Stand-in: `sudo`, `chown` and `apt-get` are scripts. The .deb is a script that calls the builder,
+//! and asks `try` for so few servers that it stops after reading its options and the ISO.
 
 use std::fs;
 use std::process::{Command, Output};
@@ -16,7 +17,8 @@ use crate::secrets::bench_with_secrets_elsewhere;
 const GITHUB_WORKFLOW: &str = include_str!("../../../docs/examples/ci/github.yml");
 const GITLAB_PIPELINE: &str = include_str!("../../../docs/examples/ci/gitlab.yml");
 
-/// The only condition that a step of the workflow may have.
+/// The only conditions that a shell step of the workflow may have.
+const ON_REQUEST: &str = "inputs.try";
 const UNLESS_PULL_REQUEST: &str = "github.event_name != 'pull_request'";
 
 const STAND_IN_APT_GET: &str = r#"#!/bin/sh
@@ -51,12 +53,14 @@ impl CiRunner {
         let root = bench.path();
         let package = format!(
             "#!/bin/sh\n[ \"$1\" != build ] || set -- \"$@\" --firstboot ../cias-firstboot \
-             --without=keepalived\nexec '{}' \"$@\"\n",
+             --without=keepalived\n[ \"$1\" != try ] || set -- \"$@\" --servers=1 --until=takeover\n\
+             exec '{}' \"$@\"\n",
             env!("CARGO_BIN_EXE_cias-builder")
         );
         common::put(root, "cias-builder.deb", 0o644, package.as_bytes());
         program::write(&root.join("bin/apt-get"), STAND_IN_APT_GET);
         program::write(&root.join("bin/sudo"), b"#!/bin/sh\nexec \"$@\"\n");
+        program::write(&root.join("bin/chown"), b"#!/bin/sh\n");
         common::put(root, "checkout/site.toml", 0o644, &bench.bytes("site.toml"));
 
         let runner = Self { bench };
@@ -111,11 +115,14 @@ impl CiRunner {
             let condition = step
                 .lines()
                 .find_map(|line| line.trim().strip_prefix("if: "));
-            assert!(
-                matches!(condition, None | Some(UNLESS_PULL_REQUEST)),
-                "{step}"
-            );
-            if script.is_empty() || (condition.is_some() && event == "pull_request") {
+            let runs = match condition {
+                _ if script.is_empty() => false,
+                None => true,
+                Some(UNLESS_PULL_REQUEST) => event != "pull_request",
+                Some(ON_REQUEST) => event == "workflow_dispatch",
+                Some(other) => panic!("this test cannot evaluate {other}"),
+            };
+            if !runs {
                 continue;
             }
 
@@ -134,7 +141,7 @@ impl CiRunner {
         last.unwrap()
     }
 
-    /// Runs one job. Only `build` gets the protected variable with the secrets.
+    /// Runs one job. `check` does not get the protected variable with the secrets.
     fn run_gitlab(&self, job: &str, visibility: &str) -> Output {
         let script_of = |key: &str| {
             let section = nested_lines(GITLAB_PIPELINE, key).join("\n");
@@ -145,7 +152,7 @@ impl CiRunner {
         let script = [script_of("default:"), script_of(&format!("{job}:"))].join("\n");
 
         let mut variables = vec![("CI_PROJECT_VISIBILITY", visibility)];
-        if job == "build" {
+        if job != "check" {
             common::put(
                 self.bench.path(),
                 "variable",
@@ -213,6 +220,17 @@ fn the_gitlab_pipeline_checks_a_merge_request_and_builds_from_its_cache() {
     runner.assert_refused(&runner.run_gitlab("build", "public"), "must be private");
     assert_success(&runner.run_gitlab("build", "private"));
     runner.assert_built_the_workstations_iso();
+}
+
+#[test]
+fn both_pipelines_give_the_built_iso_to_try_on_request() {
+    needs_program!("curl");
+    needs_program!("gpg");
+    let runner = CiRunner::new();
+
+    let refusal = "a takeover needs three servers";
+    runner.assert_refused(&runner.run_github("workflow_dispatch", true), refusal);
+    runner.assert_refused(&runner.run_gitlab("try", "private"), refusal);
 }
 
 #[test]

@@ -6,6 +6,10 @@ on:
   push:
     branches: [main]
   workflow_dispatch:
+    inputs:
+      try:
+        description: Try the ISO in VMs
+        type: boolean
 
 permissions:
   contents: read
@@ -16,8 +20,8 @@ env:
 
 jobs:
   iso:
-    runs-on: ubuntu-24.04
-    timeout-minutes: 20
+    runs-on: ${{ inputs.try && vars.TRY_RUNNER || 'ubuntu-24.04' }}
+    timeout-minutes: 70
     steps:
       - uses: actions/checkout@v5
 
@@ -53,6 +57,17 @@ jobs:
           cias-builder build --site site.toml --out cluster.iso \
             --iso downloads/proxmox-ve.iso --sha256 "$(grep proxmox downloads.sha256)"
           cias-builder inspect --verify --site site.toml cluster.iso
+
+      - name: Try the ISO in VMs
+        if: inputs.try
+        run: |
+          sudo apt-get install -y --no-install-recommends qemu-system-x86
+          sudo chown "$(id -u)" /dev/kvm
+          cias-builder try cluster.iso --report try-report || { rm cluster.iso; exit 1; }
+
+      - name: Encrypt the ISO
+        if: github.event_name != 'pull_request'
+        run: |
           sha256sum cluster.iso >cluster.iso.sha256
           gpg --batch --compress-algo none --recipient-file iso-key.asc --encrypt cluster.iso
           rm cluster.iso
@@ -64,3 +79,10 @@ jobs:
           path: cluster.iso.*
           retention-days: 1
           if-no-files-found: error
+
+      - uses: actions/upload-artifact@v6
+        if: failure() && inputs.try
+        with:
+          name: try-report
+          path: try-report
+          retention-days: 7

@@ -44,3 +44,25 @@ build:
     paths: [cluster.iso.gpg, cluster.iso.sha256]
     access: developer
     expire_in: 1 day
+
+# No runner can decrypt the artifact, so this job builds the ISO again.
+try:
+  rules:
+    - if: $CI_COMMIT_BRANCH == $CI_DEFAULT_BRANCH
+      when: manual
+      allow_failure: true
+  tags: [kvm]
+  script:
+    - |
+      test "$CI_PROJECT_VISIBILITY" = private || { echo "The project must be private." >&2; exit 1; }
+      apt-get install -y --no-install-recommends qemu-system-x86
+      chmod 600 "$SITE_SECRETS"
+      cias-builder build --site site.toml --secrets "$SITE_SECRETS" --out cluster.iso --iso downloads/proxmox-ve.iso
+      cias-builder try cluster.iso --report try-report
+  after_script:
+    - rm -f cluster.iso
+  artifacts:
+    when: on_failure
+    paths: [try-report]
+    access: developer
+    expire_in: 1 week
