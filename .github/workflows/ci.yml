@@ -48,9 +48,8 @@ jobs:
           run: |
             ci/build
             ci/earlier
-            target/release/cias-builder packages storage --out target/storage
-            tar -cf programs.tar target/{debug/lab,release/cias-builder,lab/earlier,storage,cache/cias-builder} \
-              target/x86_64-unknown-linux-musl/release/{cias-firstboot,pve-standins}
+            target/bin/cias-builder packages storage --out target/storage
+            tar -cf programs.tar target/{bin,lab/earlier,storage,cache/cias-builder}
       - uses: actions/upload-artifact@v4
         with:
           name: programs
@@ -78,7 +77,7 @@ jobs:
         with:
           run: |
             tar -xf programs.tar
-            ci/in-memory target/debug/lab test ${{ matrix.scenario }} ${{ matrix.platform == '9' && '--pve9' || '' }} --slower 3
+            ci/in-memory target/bin/lab test ${{ matrix.scenario }} ${{ matrix.platform == '9' && '--pve9' || '' }} --slower 3
 
   release:
     if: github.ref_type == 'tag'
