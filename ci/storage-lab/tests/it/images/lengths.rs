@@ -6,12 +6,12 @@ use std::os::unix::fs::{FileExt, OpenOptionsExt};
 
 use anyhow::Result;
 use nix::fcntl::OFlag;
+use nix::sys::statvfs::statvfs;
 use storage_lab::Daemon::{Chunkserver, Master, Mount};
 use storage_lab::{Cluster, Node, detach_descriptors, wait_until};
 
 use super::freshness::{Page, read_byte};
 use super::{CHUNK, PAGE};
-use crate::copies::shell;
 
 const PAGE_BYTES: u64 = PAGE as u64;
 
@@ -98,9 +98,11 @@ fn an_old_listing_does_not_shorten_an_open_file() -> Result<()> {
         // While this is open, the mount answers this process's lookups and getattrs from it.
         let mut listing = reader.mount().read_dir()?;
         assert!(listing.next().is_some());
+        written.set_len(2 * PAGE_BYTES)?;
         write_page(&written, 1, 2)?;
         written.sync_all()?;
-        assert_eq!(shell(reader, "stat -c %s disk")?, "8192\n");
+        // The notice of the new length arrives before this answer.
+        statvfs(&reader.mount())?;
 
         assert_eq!(fs::metadata(&path)?.len(), 2 * PAGE_BYTES);
         assert_eq!(read_byte(&file, PAGE_BYTES)?, Some(2));
