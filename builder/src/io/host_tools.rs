@@ -62,7 +62,7 @@ pub const DNSMASQ: HostTool = HostTool {
     suse: Some("dnsmasq"),
 };
 
-pub(crate) const QEMU: HostTool = HostTool {
+pub const QEMU: HostTool = HostTool {
     candidates: &["qemu-system-x86_64"],
     debian: "qemu-system-x86",
     fedora: Some("qemu-system-x86-core"),

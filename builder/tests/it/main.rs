@@ -39,6 +39,7 @@ mod site_storage;
 mod special_files;
 mod storage;
 mod terminal_output;
+mod trial;
 mod version;
 mod watch;
 mod write;

@@ -255,11 +255,9 @@ impl<'a> Trial<'a> {
     /// Fetches the page at the VIP, or else a node's, and shows what has changed on it.
     fn fetch_page(&mut self) -> Result<Option<(Ipv4Addr, SiteView)>> {
         let mut addresses: Vec<_> = self.network.switch.address_holders().into_keys().collect();
-        addresses.retain(|address| self.node_addresses.contains(address));
-        if addresses.is_empty() {
-            return Ok(None);
-        }
-        addresses.insert(0, self.site.network.vip);
+        let vip = self.site.network.vip;
+        addresses.retain(|address| *address == vip || self.node_addresses.contains(address));
+        addresses.sort_by_key(|address| *address != vip);
         if self.args.keep {
             addresses
                 .iter()

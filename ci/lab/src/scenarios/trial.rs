@@ -7,11 +7,13 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use cias_builder::io::host_tools::QEMU;
 use cias_platform::Platform;
 use serde_json::Value;
 use toml_edit::{Array, DocumentMut, value};
 
-use crate::base::ImageVariant;
+use crate::backends::qemu::slow_motion::{self, SlowMotion};
+use crate::base::{self, ImageVariant};
 use crate::context::{Lab, Scenario};
 use crate::site::{self, FOUNDER_SERIAL};
 use crate::{cache, wait};
@@ -119,6 +121,16 @@ fn run(lab: &Lab, name: &str, change: fn(&mut DocumentMut) -> &'static str) -> R
 
 /// Runs the trial in `home`, and returns its JSON.
 fn try_as_user(lab: &Lab, home: &Path) -> Result<Value> {
+    // Only the installed node has a data disk, and timeouts that need slow clocks.
+    let slow_clocks = SlowMotion::for_this_host().command_prefix()?.join("' '");
+    let wrapper = format!(
+        "#!/bin/sh\nset -- {} \"$@\"\n\
+         case $* in *-DATA*) printf $$ >node.pid && exec '{slow_clocks}' \"$@\" ;; esac\n\
+         exec \"$@\"\n",
+        QEMU.locate()?.display()
+    );
+    base::write_file(home, "qemu-system-x86_64", 0o755, wrapper)?;
+
     let output = Command::new("setpriv")
         .args([format!("--reuid={NOBODY}"), format!("--regid={NOBODY}")])
         .args(["--clear-groups", "--pdeathsig=TERM", "./cias-builder"])
@@ -128,11 +140,17 @@ fn try_as_user(lab: &Lab, home: &Path) -> Result<Value> {
             "--timeout={}s",
             wait::scaled(TRIAL_TIMEOUT).as_secs()
         ))
-        .env("PATH", "/usr/bin")
+        .env("PATH", format!("{}:/usr/bin", home.display()))
         .env("TMPDIR", home)
         .current_dir(home)
         .stderr(Stdio::inherit())
         .output()
         .context("starting cias-builder")?;
+
+    if let Ok(pid) = fs::read_to_string(home.join("node.pid")) {
+        slow_motion::clean_up(pid.parse()?);
+    }
+    cache::remove(&home.join("node.pid"))?;
+    cache::remove(&home.join("qemu-system-x86_64"))?;
     serde_json::from_slice(&output.stdout).context("reading the trial's result")
 }
