@@ -58,6 +58,10 @@ pub enum Level {
 pub struct Health {
     pub level: Level,
     pub summary: String,
+    /// Whether a problem outside the promises is too new to count. Beside a finding, `summary` does
+    /// not say so.
+    #[serde(default)]
+    pub is_cluster_pending: bool,
 }
 
 /// Whether the whole site keeps a promise.

@@ -162,5 +162,9 @@ pub(super) fn health(
     } else {
         (Level::Ok, "Everything is fine".to_owned())
     };
-    Health { level, summary }
+    Health {
+        level,
+        summary,
+        is_cluster_pending: results.is_cluster_pending(),
+    }
 }
