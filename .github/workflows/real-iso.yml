@@ -26,7 +26,7 @@ jobs:
     steps:
       - uses: actions/checkout@v5
 
-      - name: Download the ISO, and check its sum
+      - name: Download the ISO, and verify its checksum
         env:
           DOWNLOADS: https://enterprise.proxmox.com/iso
           ISO: ${{ inputs.iso }}

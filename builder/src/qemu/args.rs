@@ -41,9 +41,9 @@ impl QemuArgs {
         self.0.extend([option.to_owned(), value.into()]);
     }
 
-    /// Gives an emulated processor the instructions that Ceph needs.
+    /// Gives an emulated processor the instructions that Ceph needs. It keeps AMD-V.
     pub fn emulate_processor_for_ceph(&mut self) {
-        self.add("-cpu", "Westmere");
+        self.add("-cpu", "Westmere,+svm");
     }
 
     /// Ends QEMU at a reboot, which shows that an installation is over.

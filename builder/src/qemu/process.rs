@@ -114,11 +114,14 @@ impl QemuProcess {
 
     /// Saves the screen as PNG, and returns the file.
     pub fn screenshot(&self) -> Result<PathBuf> {
+        // A QEMU that ends meanwhile must not spoil the last picture.
         let picture = self.file("png");
+        let partial = self.file("png.part");
         self.qmp(
             "screendump",
-            &json!({"filename": picture.to_string_lossy(), "format": "png"}),
+            &json!({"filename": partial.to_string_lossy(), "format": "png"}),
         )?;
+        fs::rename(partial, &picture).context("keeping the screenshot")?;
         Ok(picture)
     }
 }

@@ -128,15 +128,23 @@ fn device_path(bus: DiskBus, position: u8) -> String {
 /// The disks of the server `number`, in the order in which the kernel names them.
 pub(super) fn plan_disks(site: &Site, filter: &DiskFilter, number: usize) -> Result<Vec<DiskPlan>> {
     let mut disks = Vec::new();
-    for half in 0..=usize::from(site.install.filesystem.is_mirror()) {
-        let own = |values: Vec<&str>| values.get(half).or(values.first()).map(ToString::to_string);
-        let serial = own(filter.serials()).unwrap_or(format!("TRY{number}-SYSTEM{half}"));
+    for index in 0..=usize::from(site.install.filesystem.is_mirror()) {
+        let of_this_disk = |values: Vec<&str>| {
+            values
+                .get(index)
+                .or(values.first())
+                .map(ToString::to_string)
+        };
+        let serial = of_this_disk(filter.serials()).unwrap_or(format!("TRY{number}-SYSTEM{index}"));
         let mut disk = DiskPlan::new(DiskRole::System, system_disk_bytes(site, filter), serial);
         disk.model = filter.model.as_deref().map(example_of);
-        disk.wwn = own(filter.wwns()).map(|it| wwn_digits(&it).to_owned());
+        disk.wwn = of_this_disk(filter.wwns()).map(|it| wwn_digits(&it).to_owned());
 
-        let placed = disk.placed(own(filter.paths()).as_deref().unwrap_or("*"), &disks);
-        disks.push(placed.context("no disk of QEMU fits install.disk")?);
+        let placed = disk.placed(
+            of_this_disk(filter.paths()).as_deref().unwrap_or("*"),
+            &disks,
+        );
+        disks.push(placed.context("no disk of QEMU fits its install.disk: only /dev/sdX has a model or a wwn, each of up to 16 characters")?);
     }
 
     let taken: Vec<_> = disks.iter().map(|it| (it.bus, it.position)).collect();
@@ -162,10 +170,11 @@ pub(super) fn plan_disks(site: &Site, filter: &DiskFilter, number: usize) -> Res
             .models
             .iter()
             .map(|it| example_of(it))
-            .min_by_key(String::len);
+            .min_by_key(String::len)
+            .filter(|_| site.disks.enable);
         disks.push(
             disk.placed("*", &disks)
-                .context("no disk of QEMU fits disks.match")?,
+                .context("no disk of QEMU fits disks.match: a model has up to 16 characters")?,
         );
     }
     disks.sort_by_key(|disk| (disk.bus, disk.position));

@@ -30,6 +30,10 @@ use crate::commands::inspect;
 /// With fewer nodes, those that outlive the Master are no majority.
 const TAKEOVER_SERVERS: usize = 3;
 
+/// The remedy for a setting that no trial can satisfy.
+const CHANGE_A_COPY: &str = "change that in a copy of the site file, and try a copy of the ISO after \
+                             `cias-builder customize COPY.iso --site COPY.toml`";
+
 /// Arguments of `try`.
 #[derive(Debug, Args)]
 pub struct TryArgs {
@@ -93,6 +97,7 @@ pub(crate) fn run(args: &TryArgs) -> Result<()> {
     preflight::check_site(args, &on_iso.site)?;
     let plans = server::plan_servers(&on_iso.site, args)?;
     preflight::check_workstation(args, &on_iso.site, &report_directory)?;
+    preflight::check_needs_of_nodes(args, &on_iso.site)?;
 
     let interrupt = Interrupt::install()?;
     let scratch = tempfile::Builder::new()

@@ -1,4 +1,4 @@
-//! A trial's network, and the way into it. One more QEMU, without a guest, is the workstation in
+//! A trial's network, and the way into it. One more QEMU, without a guest, is the forwarder in
 //! the site's LAN: its restricted user-mode network lets connections in, and none out.
 
 use std::collections::BTreeMap;
@@ -11,12 +11,12 @@ use serde_json::json;
 
 use super::router::FakeRouter;
 use super::server::start_qemu;
-use super::switch::{LAN_BOND, VirtualSwitch, WORKSTATION};
+use super::switch::{FORWARDER, LAN_BOND, VirtualSwitch};
 use crate::qemu::{QemuArgs, QemuProcess};
 
 pub(super) struct TrialNetwork {
     pub(super) switch: VirtualSwitch,
-    workstation: QemuProcess,
+    forwarder: QemuProcess,
     /// The loopback port that leads to each port of a node.
     forwards: BTreeMap<SocketAddrV4, SocketAddrV4>,
 }
@@ -29,14 +29,14 @@ impl TrialNetwork {
                 .next()
                 .context("network.lan has no address left for the trial")
         };
-        let workstation = take_address()?;
+        let forwarder = take_address()?;
         let relay = allows_repositories.then(take_address).transpose()?;
 
         // QEMU wants its unused DNS and DHCP servers inside the network.
         let lan = site.network.lan;
         let base = lan.base;
         let mut user_network = vec![format!(
-            "user,id=user,restrict=on,ipv6=off,net={lan},host={workstation},dns={base},dhcpstart={}",
+            "user,id=user,restrict=on,ipv6=off,net={lan},host={forwarder},dns={base},dhcpstart={}",
             site.network.vip
         )];
         let program = format!("/proc/{}/exe", std::process::id());
@@ -45,7 +45,7 @@ impl TrialNetwork {
 
         let router = FakeRouter {
             addresses: router_addresses(site),
-            workstation,
+            forwarder,
             relay,
         };
         let switch = VirtualSwitch::new(site.network.vlan, router, scratch);
@@ -53,10 +53,7 @@ impl TrialNetwork {
         args.add("-M", "none");
         args.add("-display", "none");
         args.add("-netdev", user_network.join(","));
-        args.add(
-            "-netdev",
-            switch.add_port(WORKSTATION, LAN_BOND)? + ",id=lan",
-        );
+        args.add("-netdev", switch.add_port(FORWARDER, LAN_BOND)? + ",id=lan");
         for backend in ["user", "lan"] {
             args.add(
                 "-netdev",
@@ -66,7 +63,7 @@ impl TrialNetwork {
 
         let network = Self {
             switch,
-            workstation: start_qemu(&args, &scratch.join("network"))?,
+            forwarder: start_qemu(&args, &scratch.join("network"))?,
             forwards: BTreeMap::new(),
         };
         // QEMU opens its monitor before it sets up the network, and answers only afterwards.
@@ -103,13 +100,10 @@ impl TrialNetwork {
 
     fn monitor(&self, line: &str) -> Result<String> {
         let answer = self
-            .workstation
+            .forwarder
             .qmp("human-monitor-command", &json!({"command-line": line}))
             .with_context(|| {
-                format!(
-                    "the QEMU of the VMs' network: {}",
-                    self.workstation.errors()
-                )
+                format!("the QEMU of the VMs' network: {}", self.forwarder.errors())
             })?;
         Ok(answer.as_str().unwrap_or_default().to_owned())
     }
@@ -120,24 +114,25 @@ fn router_addresses(site: &Site) -> Vec<Ipv4Addr> {
     let mut addresses = [&network.dns[..], &site.power.targets, &[network.gateway]].concat();
     addresses.extend(network.wan_gateway);
 
-    let mut of_cluster = site.possible_node_addresses();
-    of_cluster.insert(network.vip);
+    let mut cluster_addresses = site.possible_node_addresses();
+    cluster_addresses.insert(network.vip);
     if site.gateway.is_some() {
-        of_cluster.insert(network.gateway);
+        cluster_addresses.insert(network.gateway);
     }
-    addresses.retain(|address| !of_cluster.contains(address));
+    addresses.retain(|address| !cluster_addresses.contains(address));
     addresses
 }
 
 /// The addresses that the status page admits and the site does not name. Those that a node could
 /// get come last, beginning with the least likely.
 fn spare_addresses(site: &Site) -> Result<Vec<Ipv4Addr>> {
+    // Many keys and storage options hold an address, so every string of the site is tried as one.
     let settings = serde_json::to_string(site)?;
     let named: Vec<Ipv4Addr> = settings
         .split(['"', '/'])
         .filter_map(|it| it.parse().ok())
         .collect();
-    let of_nodes = site.possible_node_addresses();
+    let node_addresses = site.possible_node_addresses();
 
     let admitted = site.status_page_networks()[0];
     let all = admitted.base..(admitted.base | !admitted.mask());
@@ -145,6 +140,6 @@ fn spare_addresses(site: &Site) -> Result<Vec<Ipv4Addr>> {
         .rev()
         .filter(|it| *it != admitted.base && !named.contains(it))
         .collect();
-    spare.sort_by_key(|address| of_nodes.contains(address));
+    spare.sort_by_key(|address| node_addresses.contains(address));
     Ok(spare)
 }

@@ -14,6 +14,9 @@ const VIRTIO_NIC: &str = "virtio-net-pci,speed=1000,duplex=full";
 /// The chipset and the video card have the slots below this one on bus 0.
 const FIRST_FREE_SLOT: u8 = 3;
 
+/// Above the slots of most NICs on bus 0, and below that of `enp0s31f6`.
+const FIRST_BRIDGE_SLOT: u8 = 26;
+
 /// Each NIC before `eth7` or `nic7` takes a slot.
 const MAX_POSITION: usize = 7;
 
@@ -56,7 +59,7 @@ impl NicPlan {
                 ("eno", number) => nic.onboard_index = Some(number.parse().ok()?),
                 ("enp", rest) => nic.address = Some(parse_address(rest, ['s', 'f'], 10)?),
                 ("ens", rest) => {
-                    nic.address = Some(parse_address(&format!("0s{rest}"), ['s', 'f'], 10)?)
+                    nic.address = Some(parse_address(&format!("0s{rest}"), ['s', 'f'], 10)?);
                 }
                 ("enx", digits) => nic.mac = Some(values::mac(digits).ok()?),
                 _ => return None,
@@ -118,7 +121,7 @@ pub(super) fn plan_nics(
     }
 
     let mut nics = Vec::new();
-    for (bond, selectors) in bonds {
+    for (&bond, selectors) in &bonds {
         let is_own = |nic: &NicPlan| nic.mac.is_some() && nic.mac == entry.mac;
         let nic = selectors
             .iter()
@@ -149,7 +152,13 @@ pub(super) fn plan_nics(
         .unwrap_or(0)
     {
         if nics.iter().all(|nic| nic.position != Some(position)) {
+            let names_it =
+                |it| NicPlan::matching(it).is_some_and(|nic| nic.position == Some(position));
+            let owner = bonds
+                .iter()
+                .rfind(|(_, selectors)| selectors.iter().any(names_it));
             nics.push(NicPlan {
+                bond: owner.map_or(0, |(bond, _)| *bond),
                 position: Some(position),
                 ..NicPlan::default()
             });
@@ -201,13 +210,13 @@ pub(super) fn supporting_devices(nics: &[NicPlan]) -> Vec<String> {
 
     // The firmware numbers the bridges' buses from 1, and skips as many as a bridge reserves.
     let mut devices = Vec::new();
-    for bus in &buses {
+    for (slot, bus) in (FIRST_BRIDGE_SLOT..).zip(&buses) {
         let gap = buses
             .iter()
             .find(|next| *next > bus)
             .map_or(0, |next| next - bus - 1);
         devices.push(format!(
-            "pci-bridge,id=pci.{bus},bus=pci.0,chassis_nr={bus},shpc=off,bus-reserve={gap}"
+            "pci-bridge,id=pci.{bus},bus=pci.0,addr={slot:x},chassis_nr={bus},shpc=off,bus-reserve={gap}"
         ));
     }
 

@@ -6,9 +6,11 @@ use anyhow::{Context, Result};
 use cias_host::outcome::ErrorClass;
 use cias_host::runner::Runner;
 use cias_site::{Site, ceph};
+use nix::sys::statfs::{TMPFS_MAGIC, statfs};
+use rustix::fs::Access;
 
-use super::server::{memory_mib, named_servers};
-use super::{TAKEOVER_SERVERS, TrialStage, TryArgs};
+use super::server::{MASTER_MEMORY_MIB, memory_mib, named_servers, needs_full_size_master};
+use super::{CHANGE_A_COPY, TAKEOVER_SERVERS, TrialStage, TryArgs};
 use crate::io::host_tools::{self, CURL, QEMU, SETPRIV};
 use crate::io::{output, runner, workdir};
 use crate::payload::ceph::IsoVersions;
@@ -25,6 +27,7 @@ const UNPACKING_FACTOR: u64 = 4;
 
 /// For each server's journals, logs and data disk.
 const DATA_MIB: u64 = 1024;
+const CEPH_DATA_MIB: u64 = 3072;
 
 pub(super) fn check_site(args: &TryArgs, site: &Site) -> Result<()> {
     if args.last_stage() == TrialStage::Installed {
@@ -70,6 +73,39 @@ pub(super) fn check_site(args: &TryArgs, site: &Site) -> Result<()> {
     Err(ErrorClass::Usage.error(conflict))
 }
 
+/// Refuses a site whose Master or gateway VM cannot work in these VMs.
+pub(super) fn check_needs_of_nodes(args: &TryArgs, site: &Site) -> Result<()> {
+    if args.last_stage() == TrialStage::Installed {
+        return Ok(());
+    }
+
+    let can_nest = has_kvm()
+        && ["intel", "amd"].iter().any(|vendor| {
+            let setting =
+                std::fs::read_to_string(format!("/sys/module/kvm_{vendor}/parameters/nested"));
+            setting.is_ok_and(|it| it.starts_with(['Y', '1']))
+        });
+    // An emulated processor shows AMD-V.
+    let is_small = memory_mib(site, args) < MASTER_MEMORY_MIB || (has_kvm() && !can_nest);
+
+    let need = if needs_full_size_master(site) && is_small {
+        "without role.allow_small_master, a Master needs --memory 8192 and nested virtualisation"
+    } else if site.gateway.is_some() && !can_nest {
+        "the VM of gateway.kind needs KVM with nested virtualisation"
+    } else if site
+        .gateway
+        .as_ref()
+        .is_some_and(|it| it.download.is_some())
+    {
+        "gateway.url cannot be reached, so the archive must come from `build --gateway` instead"
+    } else {
+        return Ok(());
+    };
+    Err(ErrorClass::Usage.error(format!(
+        "{need}: give --until installed, or {CHANGE_A_COPY}"
+    )))
+}
+
 pub(super) fn check_workstation(args: &TryArgs, site: &Site, report: &Path) -> Result<()> {
     host_tools::require(&[QEMU, SETPRIV])?;
     if args.allow_repositories {
@@ -85,8 +121,21 @@ pub(super) fn check_workstation(args: &TryArgs, site: &Site, report: &Path) -> R
         );
         return Err(ErrorClass::Refused.error(message));
     }
-    check_memory(args.servers as u64 * (u64::from(memory_mib(site, args)) + QEMU_MEMORY_MIB))?;
-    check_space(args, site)?;
+    let parent = report.with_file_name(".");
+    rustix::fs::access(&parent, Access::WRITE_OK).map_err(|error| {
+        ErrorClass::BadInput.error(format!(
+            "--report: {} cannot be made: {error}",
+            report.display()
+        ))
+    })?;
+
+    let disks_mib = check_space(args, site)?;
+    let mut needed_mib =
+        args.servers as u64 * (u64::from(memory_mib(site, args)) + QEMU_MEMORY_MIB);
+    if statfs(&args.disk_dir)?.filesystem_type() == TMPFS_MAGIC {
+        needed_mib += disks_mib;
+    }
+    check_memory(needed_mib)?;
 
     if !has_kvm() {
         output::note(
@@ -138,10 +187,16 @@ fn check_memory(needed_mib: u64) -> Result<()> {
     Ok(())
 }
 
-fn check_space(args: &TryArgs, site: &Site) -> Result<()> {
+/// Returns how many MiB the disks need.
+fn check_space(args: &TryArgs, site: &Site) -> Result<u64> {
     let copies = 1 + u64::from(site.install.filesystem.is_mirror());
+    let data_mib = if site.ceph.enable {
+        CEPH_DATA_MIB
+    } else {
+        DATA_MIB
+    };
     let system_mib = (args.iso.metadata()?.len() >> 20) * UNPACKING_FACTOR;
-    let needed_mib = args.servers as u64 * (copies * system_mib + DATA_MIB);
+    let needed_mib = args.servers as u64 * (copies * system_mib + data_mib);
 
     let directory = args.disk_dir.display();
     let usage = rustix::fs::statvfs(&args.disk_dir)
@@ -153,5 +208,5 @@ fn check_space(args: &TryArgs, site: &Site) -> Result<()> {
              free some space, or name another with --disk-dir"
         )));
     }
-    Ok(())
+    Ok(needed_mib)
 }

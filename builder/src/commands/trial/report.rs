@@ -1,6 +1,7 @@
 //! The result of a trial, and the directory that a failure leaves.
 
-use std::fs;
+use std::fs::{self, DirBuilder};
+use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 use std::time::Duration;
 
@@ -62,7 +63,7 @@ pub(super) fn conclude(
     failure.map_or(Ok(()), Err)
 }
 
-/// Filtering the text of a JSON document could break its quotes.
+/// Redacts each string by itself, because filtering the whole document could break its quotes.
 fn redact_strings(filter: &SecretFilter, value: &mut Value) {
     match value {
         Value::String(text) => *text = filter.redact_text(text),
@@ -75,23 +76,31 @@ fn redact_strings(filter: &SecretFilter, value: &mut Value) {
 }
 
 fn write_directory(trial: &Trial, result: &Value, site_toml: &str, directory: &Path) -> Result<()> {
-    files::create_dir(directory, 0o700)?;
+    // A directory that has appeared during the trial is not written to.
+    DirBuilder::new()
+        .mode(0o700)
+        .create(directory)
+        .with_context(|| format!("making {}", directory.display()))?;
     let write = |name: &str, bytes: &[u8]| files::write(&directory.join(name), bytes, 0o600);
     write("result.json", format!("{result:#}\n").as_bytes())?;
     write("progress.log", (trial.log.join("\n") + "\n").as_bytes())?;
-    write("site.toml", site_toml.as_bytes())?;
+    write(
+        "site.redacted.toml",
+        trial.filter.redact_text(site_toml).as_bytes(),
+    )?;
 
     for server in &trial.servers {
         let name = format!("server-{}", server.number);
-        match server.qemu.screenshot() {
-            Ok(picture) => write(
-                &format!("{name}.png"),
-                &fs::read(picture).context("reading a screenshot")?,
-            )?,
-            Err(error) => log::debug!("{name} is off, and has no screen: {error:#}"),
+        if let Err(error) = server.qemu.screenshot() {
+            log::debug!("{name} is off, so its screenshot is an older one: {error:#}");
         }
-        if server.qemu.console().contains(STOPPED_MESSAGE) {
-            print_installer_logs(trial, server)?;
+        if let Ok(picture) = fs::read(server.qemu.file("png")) {
+            write(&format!("{name}.png"), &picture)?;
+        }
+        if server.qemu.console().contains(STOPPED_MESSAGE)
+            && let Err(error) = print_installer_logs(trial, server)
+        {
+            log::warn!("{name}: the installer's logs are missing: {error:#}");
         }
 
         let console = server.old_consoles.clone() + &server.qemu.console();

@@ -28,6 +28,7 @@ pub(crate) fn relay_request() -> Result<()> {
         // If curl fails, apt finds the response missing or short.
         Command::new(CURL.locate()?)
             .args(["--disable", "--silent", "--globoff", "--include", "--raw"])
+            .args(["--connect-timeout", "30", "--speed-time", "30"])
             .args(["--header", "Connection: close", "--url", &url])
             .stdin(Stdio::null())
             .status()

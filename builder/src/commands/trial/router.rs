@@ -1,6 +1,6 @@
 //! Answers for the site's router, name servers and ping targets, and forwards nothing. Pure.
 //!
-//! A founder may wait to hear its router, and nodes take silent ping targets for a power cut. The
+//! A founder may wait to hear its router, and nodes take unreachable ping targets for a power cut. The
 //! offsets are those of RFC 826 (ARP), 791 (IPv4), 792 (ICMP), 768 (UDP) and 1035 (DNS).
 
 use std::net::Ipv4Addr;
@@ -24,7 +24,7 @@ const DNS_ADDRESS: &[u8] = &[0, 1, 0, 1];
 pub(super) struct FakeRouter {
     /// The addresses that are answered for.
     pub(super) addresses: Vec<Ipv4Addr>,
-    pub(super) workstation: Ipv4Addr,
+    pub(super) forwarder: Ipv4Addr,
     /// What the repositories' names resolve to, if they may be reached.
     pub(super) relay: Option<Ipv4Addr>,
 }
@@ -41,8 +41,9 @@ pub(super) fn arp_sender(frame: &[u8]) -> Option<Ipv4Addr> {
     address_at(payload(frame, ARP)?, 14)
 }
 
-/// QEMU's user-mode network would also serve DHCP, and reset the nodes' connections to each other.
-pub(super) fn is_for_workstation(frame: &[u8], mac: [u8; 6]) -> bool {
+/// Only ARP and TCP to its own `mac` go to the forwarder, because QEMU's user-mode network would
+/// also serve DHCP, and reset the nodes' connections to each other.
+pub(super) fn is_for_forwarder(frame: &[u8], mac: [u8; 6]) -> bool {
     let is_tcp = payload(frame, IPV4).is_some_and(|packet| packet.get(9) == Some(&TCP));
     payload(frame, ARP).is_some() || (is_tcp && frame.starts_with(&mac))
 }
@@ -50,7 +51,7 @@ pub(super) fn is_for_workstation(frame: &[u8], mac: [u8; 6]) -> bool {
 impl FakeRouter {
     /// The MAC address of QEMU's user-mode network, which refuses connections to the outside at once.
     pub(super) fn mac(&self) -> [u8; 6] {
-        let [a, b, c, d] = self.workstation.octets();
+        let [a, b, c, d] = self.forwarder.octets();
         [0x52, 0x55, a, b, c, d]
     }
 

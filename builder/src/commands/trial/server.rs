@@ -10,10 +10,10 @@ use anyhow::{Context, Result, bail, ensure};
 use cias_host::outcome::ErrorClass;
 use cias_site::{HardwareId, MachineEntry, Site};
 
-use super::TryArgs;
 use super::disks::{DiskBus, DiskPlan, DiskRole, plan_disks};
 use super::nics::{NicPlan, plan_nics, supporting_devices};
 use super::switch::VirtualSwitch;
+use super::{CHANGE_A_COPY, TryArgs};
 use crate::io::host_tools::{QEMU, SETPRIV};
 use crate::qemu::{BootMedia, QemuArgs, QemuProcess, has_kvm};
 
@@ -22,8 +22,12 @@ const MESSAGE_PREFIX: &str = "cias: ";
 const INSTALLED_MESSAGE: &str = "cias: installation done";
 pub(super) const STOPPED_MESSAGE: &str = "*** The installation stopped: ";
 
+pub(super) const MASTER_MEMORY_MIB: u32 = 8192;
+
 pub(super) struct ServerPlan {
     number: usize,
+    /// The MAC address or serial number by which the site knows the server.
+    pub(super) identity: String,
     /// The options for all but the disks and the NICs.
     board: QemuArgs,
     disks: Vec<DiskPlan>,
@@ -32,13 +36,15 @@ pub(super) struct ServerPlan {
 
 /// Whether only a server with a Master's minimum hardware may take that role.
 pub(super) fn needs_full_size_master(site: &Site) -> bool {
-    site.role.priority.is_none() && !site.role.allow_small_master
+    let has_priorities =
+        site.role.priority.is_some() || site.nodes.machine.iter().any(|it| it.priority > Some(0));
+    !has_priorities && !site.role.allow_small_master
 }
 
 pub(super) fn memory_mib(site: &Site, args: &TryArgs) -> u32 {
     match args.memory {
         Some(mib) => mib,
-        None if needs_full_size_master(site) => 8192,
+        None if needs_full_size_master(site) => MASTER_MEMORY_MIB,
         None if site.ceph.enable => 6144,
         None => 4096,
     }
@@ -70,6 +76,12 @@ pub(super) fn plan_servers(site: &Site, args: &TryArgs) -> Result<Vec<ServerPlan
     let uses_kvm = has_kvm();
     let mut entries = named_servers(site);
     let mut used_macs = entries.iter().filter_map(|it| it.mac.clone()).collect();
+    if entries.len() > args.servers {
+        log::warn!(
+            "the site names {} servers, of which --servers leaves out the last",
+            entries.len()
+        );
+    }
     entries.resize(args.servers, MachineEntry::default());
 
     let mut plans = Vec::new();
@@ -85,14 +97,12 @@ pub(super) fn plan_servers(site: &Site, args: &TryArgs) -> Result<Vec<ServerPlan
         board.add_media(BootMedia::Cd(&args.iso.canonicalize()?));
 
         let refuse = |error| {
-            ErrorClass::BadInput.error(format!(
-                "server {number}: {error}: change that in a copy of the site file, and try a copy \
-                 of the ISO to which `customize` has given it"
-            ))
+            ErrorClass::BadInput.error(format!("server {number}: {error}: {CHANGE_A_COPY}"))
         };
         let filter = entry.disk.as_ref().unwrap_or(&site.install.disk);
         plans.push(ServerPlan {
             number,
+            identity: entry.mac.clone().unwrap_or(serial),
             board,
             disks: plan_disks(site, filter, number).map_err(refuse)?,
             nics: plan_nics(site, &entry, number, &mut used_macs).map_err(refuse)?,
@@ -210,6 +220,13 @@ impl TrialServer {
 
     /// Notices the end of the installation. Fails if the server has stopped.
     pub(super) fn update_state(&mut self) -> Result<()> {
+        // An installer that reboots too early takes its screen with it, so the last one is kept.
+        if self.state == ServerState::Installing
+            && let Err(error) = self.qemu.screenshot()
+        {
+            log::debug!("server {} has no screen: {error:#}", self.number);
+        }
+
         let exit_status = self.qemu.exit_status()?;
         let console = self.qemu.console();
         if let Some((_, rest)) = console.split_once(STOPPED_MESSAGE)

@@ -5,7 +5,7 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, bail};
 use cias_host::interrupt::Interrupt;
 use cias_host::outcome::ErrorClass;
 use cias_host::runner::Runner;
@@ -17,6 +17,7 @@ use serde::Serialize;
 
 use super::network::TrialNetwork;
 use super::server::{ServerPlan, ServerState, TrialServer};
+use super::verdict::PageStreak;
 use super::{TrialStage, TryArgs, verdict};
 use crate::commands::watch::view::SiteView;
 use crate::commands::watch::{MAX_SNAPSHOT_BYTES, print_change};
@@ -29,6 +30,15 @@ const EMULATION_TIMEOUT: Duration = Duration::from_hours(6);
 
 /// A write may hang for 25 s before the page says so, so a good page must last longer.
 const STEADY_SECONDS: u64 = 40;
+
+/// The page does not show a hook that runs, and shows a failed one up to two minutes later.
+const STEADY_SECONDS_WITH_HOOKS: u64 = 180;
+
+/// A node retries a failed step several times within this time.
+const STOPPED_SETUP_SECONDS: u64 = 600;
+
+const PROXMOX_PORT: u16 = 8006;
+const SSH_PORT: u16 = 22;
 
 /// Where the workstation reaches a node, or the VIP.
 #[derive(Serialize)]
@@ -45,6 +55,7 @@ pub(super) struct TrialResults {
     master: Option<String>,
     successor: Option<String>,
     isolation_findings: Vec<Finding>,
+    untried_storages: Vec<String>,
     ports: BTreeMap<Ipv4Addr, ForwardedPorts>,
     /// The last status page that has answered.
     status: Option<Snapshot>,
@@ -136,6 +147,9 @@ impl<'a> Trial<'a> {
 
     /// Powers all installed servers on, and shows what they do until Ctrl-C.
     pub(super) fn keep_running(&mut self) -> Result<()> {
+        if self.results.reached.is_none() {
+            return self.show("the VMs are not kept, because not all are installed");
+        }
         self.power_on()?;
         // The ports are shown again, below the result.
         self.results.ports.clear();
@@ -164,13 +178,17 @@ impl<'a> Trial<'a> {
 
     fn install(&mut self, plans: Vec<ServerPlan>) -> Result<()> {
         for plan in plans {
+            let identity = plan.identity.clone();
             let server = TrialServer::install(
                 plan,
                 &self.network.switch,
                 &self.args.disk_dir,
                 self.scratch,
             )?;
-            self.show(&format!("server {}: boots the ISO", server.number))?;
+            self.show(&format!(
+                "server {}: boots the ISO as {identity}",
+                server.number
+            ))?;
             self.servers.push(server);
         }
         while let Some(server) = self
@@ -178,7 +196,7 @@ impl<'a> Trial<'a> {
             .iter()
             .find(|it| it.state == ServerState::Installing)
         {
-            self.pause(&format!("server {} is not installed", server.number))?;
+            self.poll_servers(&format!("server {} is not installed", server.number))?;
         }
         Ok(())
     }
@@ -190,8 +208,8 @@ impl<'a> Trial<'a> {
             .try_for_each(TrialServer::power_on)
     }
 
-    /// Waits a moment, and looks after the servers. Once the time is up, fails with the `obstacle`.
-    fn pause(&mut self, obstacle: &str) -> Result<()> {
+    /// Waits a moment, and polls the servers. Once the time is up, fails with the `obstacle`.
+    fn poll_servers(&mut self, obstacle: &str) -> Result<()> {
         if self.start.elapsed() >= self.timeout {
             let timeout = humantime::format_duration(self.timeout);
             return Err(
@@ -223,37 +241,45 @@ impl<'a> Trial<'a> {
         &mut self,
         check: impl Fn(&SiteView) -> Result<String, String>,
     ) -> Result<String> {
-        let mut obstacle = "no status page answers".to_owned();
-        let mut good_since: Option<(String, u64)> = None;
+        let steady_seconds = if self.site.hooks.is_empty() {
+            STEADY_SECONDS
+        } else {
+            STEADY_SECONDS_WITH_HOOKS
+        };
+        let unanswered = "no status page answers at the VIP";
+        let mut obstacle = unanswered.to_owned();
+        let mut good_pages = PageStreak::default();
+        let mut first_stopped_at = BTreeMap::new();
         loop {
-            self.pause(&obstacle)?;
-            let Some((address, view)) = self.fetch_page()? else {
+            self.poll_servers(&obstacle)?;
+            unanswered.clone_into(&mut obstacle);
+            let Some((address, page)) = self.fetch_page()? else {
                 continue;
             };
-            let now = view.status.as_ref().map_or(0, |page| page.time);
-            match check(&view) {
-                Err(reason) => {
-                    obstacle = reason;
-                    good_since = None;
-                }
-                Ok(_) if address != self.site.network.vip => {
-                    obstacle = "the VIP does not answer".into()
-                }
-                Ok(master) => {
-                    obstacle =
-                        format!("the status page has not stayed good for {STEADY_SECONDS} s");
-                    good_since.take_if(|(earlier, _)| *earlier != master);
-                    let (_, since) = good_since.get_or_insert((master.clone(), now));
-                    if now.saturating_sub(*since) >= STEADY_SECONDS {
-                        return Ok(master);
-                    }
+
+            let now = page.time;
+            if let Some(reason) = verdict::stopped_setup(&page) {
+                let since = *first_stopped_at.entry(reason.clone()).or_insert(now);
+                if now >= since + STOPPED_SETUP_SECONDS {
+                    bail!(reason);
                 }
             }
+
+            let mut master = check(&SiteView::new(Ok(page), Vec::new()));
+            if master.is_ok() && address != self.site.network.vip {
+                master = Err(unanswered.to_owned());
+            }
+            let good_seconds = good_pages.extend(master.as_ref().ok(), now);
+            obstacle = match master {
+                Ok(master) if good_seconds >= steady_seconds => return Ok(master),
+                Ok(_) => format!("the status page has not stayed good for {steady_seconds} s"),
+                Err(reason) => reason,
+            };
         }
     }
 
     /// Fetches the page at the VIP, or else a node's, and shows what has changed on it.
-    fn fetch_page(&mut self) -> Result<Option<(Ipv4Addr, SiteView)>> {
+    fn fetch_page(&mut self) -> Result<Option<(Ipv4Addr, Snapshot)>> {
         let mut addresses: Vec<_> = self.network.switch.address_holders().into_keys().collect();
         let vip = self.site.network.vip;
         addresses.retain(|address| *address == vip || self.node_addresses.contains(address));
@@ -264,7 +290,7 @@ impl<'a> Trial<'a> {
                 .try_for_each(|address| self.publish_ports(*address))?;
         }
 
-        // Each address that is silent costs a timeout.
+        // Each unreachable address costs a timeout, so only one more is tried after the first.
         for address in addresses.into_iter().take(2) {
             let port = self.network.forward(address, STATUS_PAGE_PORT)?;
             match client::get_json(port, "/status.json", MAX_SNAPSHOT_BYTES) {
@@ -275,27 +301,32 @@ impl<'a> Trial<'a> {
         Ok(None)
     }
 
-    fn show_page(&mut self, mut page: Snapshot) -> Result<SiteView> {
+    fn show_page(&mut self, mut page: Snapshot) -> Result<Snapshot> {
         // From the workstation, these addresses lead to the real cluster.
         page.links.clear();
         self.results.status = Some(page.clone());
 
-        let view = SiteView::new(Ok(page), Vec::new());
+        let view = SiteView::new(Ok(page.clone()), Vec::new());
         let shown = std::mem::replace(&mut self.page_lines, view.lines());
         for line in view.lines().iter().filter(|line| !shown.contains(line)) {
             self.show(line)?;
         }
-        Ok(view)
+        Ok(page)
     }
 
     fn publish_ports(&mut self, address: Ipv4Addr) -> Result<()> {
         if self.results.ports.contains_key(&address) {
             return Ok(());
         }
+        if self.results.ports.is_empty() {
+            self.show(
+                "use only these ports: the links on the status page lead to your real cluster",
+            )?;
+        }
         let ports = ForwardedPorts {
             status_page: self.network.forward(address, STATUS_PAGE_PORT)?,
-            proxmox: self.network.forward(address, 8006)?,
-            ssh: self.network.forward(address, 22)?,
+            proxmox: self.network.forward(address, PROXMOX_PORT)?,
+            ssh: self.network.forward(address, SSH_PORT)?,
         };
         self.show(&format!(
             "{address}: status page http://{}/, Proxmox VE https://{}/, `ssh -p {} root@127.0.0.1`",
@@ -307,7 +338,7 @@ impl<'a> Trial<'a> {
         Ok(())
     }
 
-    /// A green page has no other findings than those that the isolation causes.
+    /// A green page has no other findings than the expected ones.
     fn list_isolation_findings(&mut self) -> Result<()> {
         let findings: Vec<Finding> = self
             .results
@@ -317,14 +348,15 @@ impl<'a> Trial<'a> {
             .collect();
         for finding in &findings {
             self.show(&format!(
-                "expected in isolation: {}: {}",
+                "expected in this trial: {}: {}",
                 finding.node, finding.message
             ))?;
         }
         for storage in verdict::remote_storages(self.site) {
             self.show(&format!(
-                "expected in isolation: the storage {storage} is unreachable"
+                "not tried: the storage {storage}, which is on another computer"
             ))?;
+            self.results.untried_storages.push(storage.to_owned());
         }
         self.results.isolation_findings = findings;
         Ok(())

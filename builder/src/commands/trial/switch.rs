@@ -12,11 +12,11 @@ use std::thread;
 
 use anyhow::{Context, Result, ensure};
 
-use super::router::{ETHERNET_HEADER_BYTES, FakeRouter, arp_sender, is_for_workstation};
+use super::router::{ETHERNET_HEADER_BYTES, FakeRouter, arp_sender, is_for_forwarder};
 use crate::qemu::escape;
 
-/// The workstation's number among the servers, and that of its port, which is added first.
-pub(super) const WORKSTATION: usize = 0;
+/// The forwarder's number among the servers, and that of its port, which is added first.
+pub(super) const FORWARDER: usize = 0;
 
 /// The bond whose segment is the LAN.
 pub(super) const LAN_BOND: usize = 0;
@@ -26,6 +26,9 @@ const QUEUED_FRAMES: usize = 1024;
 
 /// More than the largest MTU.
 const MAX_FRAME_BYTES: usize = 1 << 17;
+
+/// No switch passes frames to these addresses. With LACP, a NIC would hear several partners.
+const LINK_LOCAL_PREFIX: [u8; 5] = [1, 0x80, 0xc2, 0, 0];
 
 const VLAN_ETHERTYPE: [u8; 2] = [0x81, 0];
 
@@ -60,7 +63,7 @@ impl SwitchState {
     }
 
     fn receive(&mut self, port: usize, frame: &[u8]) {
-        if port == WORKSTATION {
+        if port == FORWARDER {
             return self.pass_to_servers(port, &self.tagged(frame));
         }
         self.pass_to_servers(port, frame);
@@ -75,8 +78,8 @@ impl SwitchState {
             }
             if let Some(reply) = self.router.reply_to(&untagged) {
                 source.send(&self.tagged(&reply));
-            } else if is_for_workstation(&untagged, self.router.mac()) {
-                self.ports[WORKSTATION].send(&untagged);
+            } else if is_for_forwarder(&untagged, self.router.mac()) {
+                self.ports[FORWARDER].send(&untagged);
             }
         }
     }
@@ -87,7 +90,7 @@ impl SwitchState {
             .insert((bond, frame[6..12].to_vec()), port);
         let known = self.learned_ports.get(&(bond, frame[..6].to_vec()));
         for (index, other) in self.ports.iter().enumerate() {
-            let is_peer = other.bond == bond && ![server, WORKSTATION].contains(&other.server);
+            let is_peer = other.bond == bond && ![server, FORWARDER].contains(&other.server);
             if is_peer && known.is_none_or(|known| *known == index) {
                 other.send(frame);
             }
@@ -175,7 +178,7 @@ impl VirtualSwitch {
 
             let mut frame = vec![0; length];
             reader.read_exact(&mut frame)?;
-            if length >= ETHERNET_HEADER_BYTES {
+            if length >= ETHERNET_HEADER_BYTES && !frame.starts_with(&LINK_LOCAL_PREFIX) {
                 self.lock().receive(port, &frame);
             }
         }

@@ -41,7 +41,9 @@ pub fn built(more: &str) -> TestBench {
 
     program::write(&bench.path().join("bin/qemu-system-x86_64"), PAUSED_QEMU);
     fs::create_dir(bench.path().join("t,mp")).unwrap();
-    File::create(bench.path().join("pids")).unwrap();
+    for name in ["pids", "out", "log"] {
+        File::create(bench.path().join(name)).unwrap();
+    }
     bench
 }
 
@@ -49,10 +51,15 @@ pub fn write_site(bench: &TestBench, more: &str) {
     let site = format!(
         "schema = 1\n[site]\ndomain = 'example.com'\nmail = 'a@example.com'\nsecrets_file = 'keys.toml'\n\
          [install]\naccept_eula = true\nfilesystem = 'zfs-mirror'\n[power]\ntargets = ['192.0.2.2']\n\
-         [nodes]\naddresses = '192.0.2.11..192.0.2.19'\n\
+         [role]\nallow_small_master = true\n[nodes]\naddresses = '192.0.2.11..192.0.2.19'\n\
          [network]\nlan = '192.0.2.0/24'\ngateway = '192.0.2.1'\nvip = '192.0.2.10'\n{more}"
     );
     common::put(bench.path(), "site.toml", 0o600, site.as_bytes());
+}
+
+pub fn customize(bench: &TestBench) {
+    let output = bench.run(&["customize", "out.iso", "--site", "site.toml"]);
+    assert!(output.status.success(), "{output:?}");
 }
 
 pub fn command(bench: &TestBench, line: &str) -> Command {

@@ -11,8 +11,8 @@ use cias_host::needs_program;
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
-use self::bench::{RunningTrial, built, command, write_site};
-use self::nic::{ACK, FIN, FakeNic, RELAY, RST, SYN, WORKSTATION};
+use self::bench::{RunningTrial, built, command, customize, write_site};
+use self::nic::{ACK, FIN, FORWARDER, FakeNic, RELAY, RST, SYN};
 use crate::bench::{HASH, assert_refused};
 use crate::program;
 use crate::pxe::network::eventually;
@@ -37,6 +37,14 @@ fn a_trial_that_cannot_pass_is_refused_before_it_starts() {
     refused("out.iso --memory=4000000000", 5, "lower --memory");
     refused("out.iso --memory=512 --disk-dir=/proc", 5, "has 0 free");
     refused("out.iso --report=bin", 5, "exists already");
+    let site = String::from_utf8(bench.bytes("site.toml")).unwrap();
+    fs::write(
+        bench.path().join("site.toml"),
+        site.replace("master = true", "master = false"),
+    )
+    .unwrap();
+    customize(&bench);
+    refused("out.iso --memory=512", 2, "role.allow_small_master");
     program::write(
         &bench.path().join("bin/qemu-system-x86_64"),
         "#!/bin/sh\necho QEMU emulator version 6.2.0\n",
@@ -55,18 +63,17 @@ fn a_trial_that_cannot_pass_is_refused_before_it_starts() {
         (
             "[install.disk]\npath = '/dev/nvme*'\nmodel = 'X'",
             3,
-            "fits install.disk",
+            "fits its install.disk",
         ),
     ] {
         write_site(&bench, site);
-        let output = bench.run(&["customize", "out.iso", "--site", "site.toml"]);
-        assert!(output.status.success(), "{output:?}");
+        customize(&bench);
         refused("out.iso", code, wanted);
     }
 }
 
 #[test]
-fn servers_get_the_hardware_that_the_site_names_and_a_signal_leaves_nothing() {
+fn servers_get_the_hardware_that_the_site_names_and_a_signal_leaves_no_vm_or_disk() {
     needs_program!("qemu-system-x86_64");
     let bench = built(
         "ports.only = ['ixgbe', 'enp65s0f1']\n[role.founder]\nserial = 'B,2'\n\
@@ -76,8 +83,8 @@ fn servers_get_the_hardware_that_the_site_names_and_a_signal_leaves_nothing() {
          [[nodes.machine]]\nserial = 'B,2'\n\
          install.disk = { serial = 'S,1', second_serial = 'S2', model = 'WDC *' }",
     );
-    let mut trial = RunningTrial::start(&bench, 2, |it| it);
     let names = bench.names();
+    let mut trial = RunningTrial::start(&bench, 2, |it| it);
     let founder = trial.monitor(1, "info qtree").unwrap();
     for wanted in ["\"S,1\"", "\"S2\"", "\"WDC X\"", "00:00:0b\""] {
         assert!(founder.contains(wanted), "{wanted} in {founder}");
@@ -94,6 +101,10 @@ fn servers_get_the_hardware_that_the_site_names_and_a_signal_leaves_nothing() {
         .contains("Bus 65, device   0, function 1")));
     trial.signal(Signal::SIGINT);
     assert_eq!(trial.finish(130)["error"]["class"], "interrupted");
+
+    let mut trial = RunningTrial::start(&bench, 1, |it| it);
+    trial.signal(Signal::SIGTERM);
+    trial.finish(130);
 
     let trial = RunningTrial::start(&bench, 1, |it| it);
     trial.signal(Signal::SIGKILL);
@@ -116,6 +127,8 @@ fn a_failure_leaves_a_report_without_secrets() {
         HASH,
     ];
     let leak = secrets.join(" ");
+    write_site(&bench, &format!("# {leak}"));
+    customize(&bench);
 
     let mut trial = RunningTrial::start(&bench, 1, |it| it);
     trial.print(1, &format!("cias: {leak}\n*** The installation stopped: no disk {leak}\n*** Fix it.\nPress Enter for a shell\nend of the logs"));
@@ -131,7 +144,7 @@ fn a_failure_leaves_a_report_without_secrets() {
         "report/result.json",
         "report/progress.log",
         "report/server-1.console.log",
-        "report/site.toml",
+        "report/site.redacted.toml",
     ] {
         assert!(text(name).contains("[redacted]"), "{name}");
         assert!(
@@ -152,15 +165,14 @@ fn a_failure_leaves_a_report_without_secrets() {
     trial.wait_for("server 1 is not installed");
 }
 
-/// Without its restriction, QEMU would take the workstation's address for 127.0.0.1.
+/// Without its restriction, QEMU would take the forwarder's address for 127.0.0.1.
 fn assert_workstation_is_unreachable(nic: &FakeNic) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     listener.set_nonblocking(true).unwrap();
-    assert_eq!(
-        nic.connect(WORKSTATION, listener.local_addr().unwrap().port())
-            .flags,
-        RST | ACK
-    );
+    for host in [FORWARDER, RELAY] {
+        let answer = nic.connect(host, listener.local_addr().unwrap().port());
+        assert_eq!(answer.flags, RST | ACK);
+    }
     assert!(listener.accept().is_err());
 }
 
@@ -261,39 +273,36 @@ fn a_green_cluster_loses_the_server_with_the_vip_and_keeps_running_after_the_tak
         trial.reboot(server);
     }
 
-    // Serves a page twice, a minute apart by its clock, and waits until each has been shown.
-    let mut minute = 0;
-    let mut show = |nic: &FakeNic, mut page: Value| {
-        for _ in 0..2 {
-            minute += 1;
-            page["time"] = json!(minute * 60);
-            page["health"]["summary"] = json!(format!("minute {minute}"));
-            nic.serve(&page.to_string());
-            trial.wait_for(&format!("minute {minute}"));
-        }
+    // Serves pages that are 20 s apart by their clock, until the trial has printed `wanted`.
+    let mut time = 0;
+    let mut serve_until = |nic: &FakeNic, mut page: Value, wanted: &str| {
+        let is_printed = eventually(|| {
+            if let Some(request) = nic.poll_request() {
+                time += 20;
+                page["time"] = json!(time);
+                nic.answer(
+                    &request,
+                    ACK | FIN,
+                    &format!("HTTP/1.0 200 OK\r\n\r\n{page}"),
+                );
+            }
+            trial.log().contains(wanted)
+        });
+        assert!(is_printed, "no {wanted:?} in {}", trial.log());
     };
-    let mut page = page_with_warning("backup-storage:nas");
-    page["promises"][0]["state"] = json!("pending");
-    show(&master, page.clone());
-    show(&master, page_with_warning("backup-storage:a_mfs"));
-    show(&master, page_with_warning("backup-storage:nas"));
-    trial.wait_for("server 2: the power of pve-1-240 is cut");
+    serve_until(
+        &master,
+        page_with_warning("backup-storage:nas"),
+        "server 2: the power of pve-1-240 is cut",
+    );
     assert!(trial.monitor(2, "info status").is_err());
 
     successor.claim(10);
-    show(&successor, page_with_warning("votes"));
+    let mut page = page_with_warning("votes");
     page["election"]["master"] = json!("pve-1-241");
-    show(&successor, page.clone());
-    page["promises"][0]["state"] = json!("ok");
-    show(&successor, page);
-    trial.wait_for("keep running until Ctrl-C");
+    serve_until(&successor, page, "keep running until Ctrl-C");
+    assert!(time >= 120, "a stage has ended before its page had lasted");
     assert!(trial.monitor(2, "info block").unwrap().contains("d2"));
-    let log = trial.log();
-    assert!(
-        log.find("minute 6") < log.find("is green")
-            && log.find("minute 12") < log.find("has taken over"),
-        "{log}"
-    );
 
     let result: Value = serde_json::from_slice(&bench.bytes("out")).unwrap();
     assert_eq!(result["successor"], "pve-1-241");

@@ -7,15 +7,17 @@ use std::time::Duration;
 use super::bench::RunningTrial;
 
 /// The last numbers of the addresses that the trial takes for itself.
-pub const WORKSTATION: u8 = 254;
+pub const FORWARDER: u8 = 254;
 pub const RELAY: u8 = 253;
+
+const PATIENCE: Duration = Duration::from_mins(3);
 
 pub const FIN: u8 = 1;
 pub const SYN: u8 = 2;
 pub const RST: u8 = 4;
 pub const ACK: u8 = 16;
 
-pub fn checksum(bytes: &[u8]) -> [u8; 2] {
+fn checksum(bytes: &[u8]) -> [u8; 2] {
     let words = bytes
         .chunks(2)
         .map(|it| u32::from(it[0]) * 256 + u32::from(*it.get(1).unwrap_or(&0)));
@@ -44,14 +46,12 @@ pub struct FakeNic {
 impl FakeNic {
     pub fn plug_in(trial: &RunningTrial, port: u8) -> Self {
         let stream = UnixStream::connect(trial.file(&format!("port-{port}"))).unwrap();
-        stream
-            .set_read_timeout(Some(Duration::from_mins(3)))
-            .unwrap();
         let mut nic = Self {
             stream,
             mac: [2, 0, 0, 0, 0, port],
             host: 0,
         };
+        nic.set_timeout(PATIENCE);
         nic.claim(10 + port);
         nic
     }
@@ -98,7 +98,7 @@ impl FakeNic {
         let addresses = [192, 0, 2, self.host, 192, 0, 2, host];
         let sum = checksum(&[&start[..], &addresses].concat());
         self.send(&[
-            &[0x52, 0x55, 192, 0, 2, WORKSTATION],
+            &[0x52, 0x55, 192, 0, 2, FORWARDER],
             &self.mac,
             &[8, 0],
             &start,
@@ -192,20 +192,20 @@ impl FakeNic {
         self.send_ip(to.host, 6, &segment);
     }
 
-    /// Answers the next HTTP request.
-    pub fn serve(&self, body: &str) {
-        loop {
-            let segment = self.receive_tcp().unwrap();
-            if segment.data.starts_with(b"GET ") {
-                return self.answer(
-                    &segment,
-                    ACK | FIN,
-                    &format!("HTTP/1.0 200 OK\r\n\r\n{body}"),
-                );
-            }
-            if segment.flags & (SYN | FIN) != 0 {
-                self.answer(&segment, ACK | (segment.flags & SYN), "");
-            }
+    /// Accepts connections, and returns an HTTP request unless the network is quiet for a moment.
+    pub fn poll_request(&self) -> Option<TcpSegment> {
+        self.set_timeout(Duration::from_millis(200));
+        let segment = self.receive_tcp();
+        self.set_timeout(PATIENCE);
+
+        let segment = segment?;
+        if segment.flags & (SYN | FIN) != 0 {
+            self.answer(&segment, ACK | (segment.flags & SYN), "");
         }
+        segment.data.starts_with(b"GET ").then_some(segment)
+    }
+
+    fn set_timeout(&self, timeout: Duration) {
+        self.stream.set_read_timeout(Some(timeout)).unwrap();
     }
 }
