@@ -23,8 +23,6 @@ pub struct Lab {
     /// Limit on each server's processor time in a cluster, in percent of one processor; `None` is
     /// no limit.
     pub cpu_percent: Option<u8>,
-    /// A program that servers in containers run instead of the packaged one, such as a debug build.
-    pub unpacked: Option<PathBuf>,
     /// A tar archive of Proxmox's real programs, which servers in containers get instead of the
     /// stand-ins.
     pub real_programs: Option<PathBuf>,

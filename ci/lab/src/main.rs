@@ -22,11 +22,7 @@ struct Cli {
     #[arg(long, default_value = "target/lab", global = true)]
     work: PathBuf,
     /// The static program of the cluster's stand-ins
-    #[arg(
-        long,
-        default_value = "target/bin/pve-standins",
-        global = true
-    )]
+    #[arg(long, default_value = "target/bin/pve-standins", global = true)]
     standins: PathBuf,
     #[command(subcommand)]
     command: Command,
@@ -158,15 +154,8 @@ struct ProgramArgs {
     #[arg(long, default_value = "target/bin/cias-builder")]
     builder: PathBuf,
     /// The static cias-firstboot to test
-    #[arg(
-        long,
-        default_value = "target/bin/cias-firstboot"
-    )]
+    #[arg(long, default_value = "target/bin/cias-firstboot")]
     firstboot: PathBuf,
-    /// The program that servers in containers run instead, such as a debug build with the cargo
-    /// feature `failpoints`
-    #[arg(long, value_name = "PROGRAM")]
-    unpacked: Option<PathBuf>,
     /// A tar archive of Proxmox VE's real programs, which servers in containers get instead of
     /// the stand-ins
     #[arg(long, value_name = "ARCHIVE")]
@@ -316,14 +305,8 @@ fn variant(services: bool) -> ImageVariant {
 /// The options that the command which repeats a run of the nemesis must have.
 fn repeated_options(pve9: bool, slower: f64, program_args: &ProgramArgs) -> String {
     let platform = if pve9 { " --pve9" } else { "" };
-    let unpacked = program_args
-        .unpacked
-        .as_ref()
-        .map(|program| format!(" --unpacked {}", program.display()));
-    format!(
-        "{platform} --slower {slower}{}",
-        unpacked.unwrap_or_default()
-    )
+    let firstboot = program_args.firstboot.display();
+    format!("{platform} --slower {slower} --firstboot {firstboot}")
 }
 
 /// What each [`Lab`] is made from; an image is only built when the first scenario needs it.
@@ -331,7 +314,6 @@ struct LabFactory {
     options: base::BaseOptions,
     programs: ProgramsUnderTest,
     processor: Option<u8>,
-    unpacked: Option<PathBuf>,
     real_programs: Option<PathBuf>,
 }
 
@@ -364,7 +346,6 @@ impl LabFactory {
             options,
             programs,
             processor: None,
-            unpacked: program_args.unpacked,
             real_programs: program_args.proxmox,
         })
     }
@@ -394,7 +375,6 @@ impl LabFactory {
             base_options,
             programs: self.programs.clone(),
             cpu_percent: self.processor,
-            unpacked: self.unpacked.clone(),
             real_programs: self.real_programs.clone(),
         })
     }

@@ -226,8 +226,7 @@ impl<'n> Rack<'n> {
         Ok(server)
     }
 
-    /// Adds a server with copies of the disks in this directory. The server gets the program of
-    /// `--unpacked`, and the stand-ins that lie beside that.
+    /// Adds a server with copies of the disks in this directory.
     fn add_server_with_disks(
         &mut self,
         disks: &Path,
@@ -242,7 +241,6 @@ impl<'n> Rack<'n> {
             let disk = std::fs::File::options().write(true).open(data_disk)?;
             disk.set_len(bytes)?;
         }
-        self.add_unpacked_programs(&server)?;
         for path in &self.marker_files {
             server.write_file(path, 0o644, "")?;
         }
@@ -280,25 +278,11 @@ impl<'n> Rack<'n> {
         let server = &self.servers[index];
         server.power_off()?;
         server.replace_disks(&self.image, disks)?;
-        self.add_unpacked_programs(server)?;
         for path in &self.marker_files {
             server.write_file(path, 0o644, "")?;
         }
         server.write_file("/etc/cias/site.toml", 0o600, self.site.to_string())?;
         server.power_on()
-    }
-
-    fn add_unpacked_programs(&self, server: &RackServer) -> Result<()> {
-        if let Some(program) = &self.lab.unpacked {
-            let read = |path: &Path| {
-                std::fs::read(path).with_context(|| format!("reading {}", path.display()))
-            };
-            server.write_file("/usr/sbin/cias-firstboot", 0o755, read(program)?)?;
-            if let Ok(standins) = read(&program.with_file_name("pve-standins")) {
-                server.write_file("/usr/bin/pve-standins", 0o755, standins)?;
-            }
-        }
-        Ok(())
     }
 
     /// Powers new servers on until there are so many, and waits until all are done. Each gets its

@@ -9,16 +9,9 @@ use crate::cache;
 
 impl Rack<'_> {
     /// Where the disks of a cluster of so many are cached: beside the image, for each site file.
-    /// Those with a program of `--unpacked` are kept apart, and a new such program does not
-    /// invalidate them.
     pub(crate) fn saved_directory(&self, count: usize) -> PathBuf {
-        let program = if self.lab.unpacked.is_some() {
-            "unpacked"
-        } else {
-            "packaged"
-        };
         self.image.join(format!(
-            "formed-{count}-{program}-{}",
+            "formed-{count}-{}",
             cache::key(&[self.site.to_string().as_bytes()])
         ))
     }

@@ -478,7 +478,7 @@ fn with_witness(round: &mut SoakRound, fault: fn(&mut SoakRound) -> Result<()>) 
     let [first, rest @ ..] = round.rack.net.command_prefix();
     let mut witness = process::Command::new(first)
         .args(rest)
-        .arg(lab.unpacked.as_ref().unwrap_or(&lab.programs.firstboot))
+        .arg(&lab.programs.firstboot)
         .args(["witness", "--key"])
         .arg(key)
         .stderr(Stdio::null())

@@ -209,7 +209,7 @@ pub(crate) fn takeover_cut(round: &mut SoakRound) -> Result<()> {
     takeover(round, "CIAS_FAILPOINT_LIST=/run/points")?;
     let list = round.nodes[0]
         .run("cat /run/points")
-        .context("the program has no failpoints: see `--unpacked`")?;
+        .context("the program has no failpoints: build it with the cargo feature `failpoints`")?;
     let listed_term = format!("reign-{}", round.term()?);
     let points: BTreeSet<&str> = list
         .lines()

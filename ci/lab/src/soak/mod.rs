@@ -67,8 +67,8 @@ pub struct SoakOptions {
     /// Give the nodes rules like those of an enabled pve-firewall, with this backend of iptables
     #[arg(long, value_name = "BACKEND", value_parser = ["legacy", "nft"], requires = "pve9")]
     firewall: Option<String>,
-    /// Leave a precaution out, to see a round fail
-    #[arg(long, requires = "unpacked", conflicts_with_all = ["results", "pve9"], value_parser = ["lease", "unlock", "gate", "skip", "reign", "freeze", "hold", "check-quorum", "pre-vote", "wait-after-boot", "keep-voters", "handover", "quarantine", "final-copy"])]
+    /// Leave a precaution out, to see a round fail; needs a node with the cargo feature `failpoints`
+    #[arg(long, conflicts_with_all = ["results", "pve9"], value_parser = ["lease", "unlock", "gate", "skip", "reign", "freeze", "hold", "check-quorum", "pre-vote", "wait-after-boot", "keep-voters", "handover", "quarantine", "final-copy"])]
     without: Option<String>,
 }
 

@@ -65,7 +65,7 @@ pub(crate) fn build_gateway_image(lab: &Lab) -> Result<GatewayImageReport> {
         firstboot: None,
     };
 
-    let program = fs::read(lab.unpacked.as_ref().unwrap_or(&lab.programs.firstboot))?;
+    let program = fs::read(&lab.programs.firstboot)?;
     gateway_image::make_image(&args, &program, &Interrupt::default())
 }
 

@@ -30,7 +30,10 @@ pub(super) fn run_with_kills(rack: &Rack, index: usize, line: &str) -> Result<()
         }
     }
 
-    ensure!(kills > 0, "the program has no failpoints: see --unpacked");
+    ensure!(
+        kills > 0,
+        "the program has no failpoints: build it with the cargo feature `failpoints`"
+    );
     rack.note(&format!("`{line}` was killed {kills} times"));
     rack.wait_on_each(": >/etc/environment")
 }

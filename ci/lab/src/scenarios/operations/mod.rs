@@ -327,7 +327,7 @@ pub(crate) const ALL: &[Scenario] = &[
         "leave-cut",
         3,
         interrupted_departures::leave,
-        "`cias remove` and `cias leave` are killed after each write; needs --unpacked"
+        "`cias remove` and `cias leave` are killed after each write"
     ),
     scenario!(
         "rebuild-cut",

@@ -187,7 +187,6 @@ pub(super) fn earlier_lab(lab: &Lab, directory: &Path, version: &str) -> Result<
         lab.clone()
     };
     earlier.directory.push(format!("release-{version}"));
-    earlier.unpacked = None;
 
     let mut firstboot = directory.join("cias-firstboot");
     if misses_its_replacement(lab.platform(), version) {
@@ -231,7 +230,7 @@ pub(super) fn todays_package(lab: &Lab) -> Result<Vec<u8>> {
         Platform::Pve3 => InitFlavour::SysVinit,
         Platform::Pve9 => InitFlavour::Systemd,
     };
-    let program = lab.unpacked.as_ref().unwrap_or(&lab.programs.firstboot);
+    let program = &lab.programs.firstboot;
     let bytes = std::fs::read(program).with_context(|| format!("reading {}", program.display()))?;
     node_package::assemble_with(flavour, bytes, TODAYS_VERSION, 1)?.to_bytes()
 }
