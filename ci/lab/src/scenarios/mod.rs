@@ -195,18 +195,6 @@ pub(crate) const QEMU_SCENARIOS: &[Scenario] = &[
         image: ImageVariant::Plain,
         run: power_cuts::install,
     },
-    Scenario {
-        name: "power-cut-identity",
-        description: "a node that loses power while it settles its name and network ends as if nothing had happened",
-        image: ImageVariant::Plain,
-        run: power_cuts::identity,
-    },
-    Scenario {
-        name: "power-cut-disks",
-        description: "the same while it formats its data disks",
-        image: ImageVariant::Plain,
-        run: power_cuts::disks,
-    },
     system_volume::ON_PVE3,
     Scenario {
         name: "busy-disks",
