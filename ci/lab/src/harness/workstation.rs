@@ -9,7 +9,7 @@ use cias_builder::io::quote;
 use cias_host::runner::{Command, HostRunner, Runner};
 
 use crate::context::Lab;
-use crate::{base, terminal};
+use crate::{base, site, terminal};
 
 /// The options of `unshare` that enter a root directory, which follows them, and give it a /proc.
 const UNSHARE_ARGS: [&str; 4] = ["--pid", "--kill-child", "--mount-proc", "--root"];
@@ -21,13 +21,9 @@ const COMMAND_TIMEOUT: Duration = Duration::from_mins(30);
 pub(crate) struct Workstation(PathBuf);
 
 impl Workstation {
-    /// Installs Debian 12 in `root`. The user has the ISO under the name that the README uses.
-    pub(crate) fn new(lab: &Lab, root: &Path) -> Result<Self> {
-        Self::with_suite(lab, root, "bookworm")
-    }
-
-    /// The same with any `suite` of Debian.
-    pub(crate) fn with_suite(lab: &Lab, root: &Path, suite: &str) -> Result<Self> {
+    /// Installs this `suite` of Debian in `root`. The user has the ISO under the name that the
+    /// README uses, and a password's hash in the file `hash`.
+    pub(crate) fn new(lab: &Lab, root: &Path, suite: &str) -> Result<Self> {
         std::fs::create_dir_all(root).with_context(|| format!("making {}", root.display()))?;
         let tar = path_arg(&base::minimal_debian_tar(&lab.base, suite)?);
         // Copy this machine's settings for reaching the package mirror.
@@ -41,6 +37,12 @@ impl Workstation {
         // A link, because the image is large, and nobody writes to it.
         std::fs::hard_link(&lab.base.iso, workstation.home().join("proxmox-ve.iso"))
             .context("linking the image")?;
+        base::write_file(
+            &workstation.home(),
+            "hash",
+            0o644,
+            site::root_password_hash()?,
+        )?;
         Ok(workstation)
     }
 

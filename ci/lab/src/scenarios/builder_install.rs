@@ -1,14 +1,11 @@
-//! `cias-builder` as people install it: from the .deb, from the .tar.gz, and by cargo from a
-//! repository. Each one makes an image in an empty directory, without this
-//! repository, as an ordinary user of a freshly installed Debian.
+//! The parts of `readme-install` that check an installed `cias-builder`: from the .deb, from the
+//! .tar.gz, and from cargo. Each makes an image without this repository, as an ordinary user.
 
 use std::path::PathBuf;
 
 use anyhow::{Context, Result, ensure};
 
-use crate::cache;
-use crate::context::Lab;
-use crate::harness::workstation::{Workstation, path_arg, run_script};
+use crate::harness::workstation::{Workstation, run_script};
 
 /// What a user does in an empty directory; Proxmox's image lies beside it.
 const BUILD_SCRIPT: &str = "\
@@ -18,34 +15,9 @@ const BUILD_SCRIPT: &str = "\
     cias-builder inspect --verify --site site.toml cluster.iso\n\
     cd .. && rm -r empty\n";
 
-/// Copies the tracked files of this repository into a new one, because CI's own may lack its
-/// history.
-pub(super) const CLONE_SCRIPT: &str = "\
-    git ls-files -z | tar --null --files-from=- --create | tar --extract --directory \"$1\"\n\
-    cd \"$1\" && git init --quiet && git add --all\n\
-    git -c user.name=lab -c user.email=lab@example.com commit --quiet --message 'the files of today'\n";
-
-/// `cargo install` from a directory where the toolchain and the settings of this repository don't
-/// count. The builder compiles sooner without link-time optimization. That setting must not reach
-/// the build of the node's program.
-const CARGO_INSTALL_SCRIPT: &str = "\
-    toolchain=$(rustup show active-toolchain | cut -d ' ' -f 1)\n\
-    export CARGO_TARGET_DIR=$1 CARGO_PROFILE_RELEASE_LTO=off CARGO_PROFILE_RELEASE_CODEGEN_UNITS=16\n\
-    shift && cd / && cargo \"+$toolchain\" install --locked --no-track \"$@\"\n";
-
-/// Each way to install, with a build after it.
-pub(crate) fn tool(lab: &Lab) -> Result<()> {
-    let directory = lab.directory.join("tool");
-    cache::remove(&directory)?;
-    pack_twice()?;
-    let workstation = Workstation::new(lab, &directory.join("root"))?;
-    run_script(
-        "openssl passwd -6 secret >\"$1/hash\"",
-        &[&path_arg(&workstation.home())],
-    )?;
-
-    workstation.install_package()?;
-    check_build(&workstation, "/usr/bin")?;
+/// Checks the installed .deb and its removal, and then the .tar.gz.
+pub(super) fn check_packages(workstation: &Workstation) -> Result<()> {
+    check_build(workstation, "/usr/bin")?;
     workstation.run_as_root(
         "source /usr/share/bash-completion/completions/cias-builder; complete -p cias-builder",
     )?;
@@ -56,34 +28,11 @@ pub(crate) fn tool(lab: &Lab) -> Result<()> {
     ensure!(left.is_empty(), "a removal left: {left}");
 
     workstation.run_as_user("tar -xzf cias-builder-*.tar.gz && mv cias-builder-*/ unpacked")?;
-    check_build(&workstation, "/home/anna/unpacked/bin")?;
-
-    let clone = directory.join("clone");
-    std::fs::create_dir_all(&clone).with_context(|| format!("making {}", clone.display()))?;
-    run_script(CLONE_SCRIPT, &[&path_arg(&clone)])?;
-
-    // Kept from run to run, because it holds the compiled dependencies.
-    let cargo_target = path_arg(&lab.directory.join("cargo"));
-    let repository = format!("file://{}", path_arg(&clone));
-    let root = path_arg(&workstation.home().join("git"));
-    run_script(
-        CARGO_INSTALL_SCRIPT,
-        &[
-            &cargo_target,
-            "--root",
-            &root,
-            "--git",
-            &repository,
-            "cias-builder",
-        ],
-    )?;
-    check_storage_compiled_once(&workstation, "/home/anna/git/bin")?;
-    check_build(&workstation, "/home/anna/git/bin")?;
-    cache::remove(&directory)
+    check_build(workstation, "/home/anna/unpacked/bin")
 }
 
 /// Packs the programs twice, which must give the same bytes.
-fn pack_twice() -> Result<()> {
+pub(super) fn pack_twice() -> Result<()> {
     let pack = || -> Result<Vec<(PathBuf, Vec<u8>)>> {
         run_script("ci/package", &[])?;
         let directory = std::fs::read_dir("target/package").context("listing the packages")?;
@@ -137,7 +86,7 @@ pub(super) fn check_build(workstation: &Workstation, bin: &str) -> Result<()> {
 /// After `cargo install` the first build names the tools that it lacks. With exactly those it
 /// compiles the packages, and gets the bytes that this machine got for the .tar.gz, in another
 /// directory and as another user.
-fn check_storage_compiled_once(workstation: &Workstation, bin: &str) -> Result<()> {
+pub(super) fn check_storage_compiled_once(workstation: &Workstation, bin: &str) -> Result<()> {
     let build = format!("PATH={bin}:/usr/bin:/bin\n{BUILD_SCRIPT}");
     let refusal = workstation.run_as_user(&format!(
         "{bin}/cias-builder packages storage 2>&1 || echo \"exit code $?\""
@@ -170,7 +119,7 @@ fn check_storage_compiled_once(workstation: &Workstation, bin: &str) -> Result<(
         workstation.run_as_user("for made in .cache/cias-builder/storage/*/*.deb; do cmp $made unpacked/lib/cias-builder/${made##*/}; done")?;
     } else {
         eprintln!(
-            "lab: tool: SKIPPED the comparison of the compiled packages: this machine has other versions of the compiler's packages"
+            "lab: readme-install: SKIPPED the comparison of the compiled packages: this machine has other versions of the compiler's packages"
         );
     }
     Ok(())

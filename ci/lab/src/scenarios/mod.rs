@@ -49,7 +49,6 @@ pub fn all() -> impl Iterator<Item = &'static Scenario> {
     in_qemu.chain(in_containers).chain([
         &pve9_contract::SCENARIO,
         &founder_reinstalled::SCENARIO,
-        &readme::SCENARIO,
         &readme_install::SCENARIO,
         &attacker::SCENARIO,
         &segment::TWO_SITES,
@@ -213,12 +212,6 @@ pub(crate) const QEMU_SCENARIOS: &[Scenario] = &[
         description: "the package passes lintian and is installed, upgraded, removed and purged by dpkg in the image's base system",
         image: ImageVariant::Plain,
         run: package::package,
-    },
-    Scenario {
-        name: "tool",
-        description: "cias-builder makes an image after each way to install it, in a freshly installed Debian, as an ordinary user",
-        image: ImageVariant::Services,
-        run: builder_install::tool,
     },
     Scenario {
         name: "not-founder",

@@ -1,28 +1,17 @@
-//! The README's way from the package to a cluster that outlives its Master. Here the servers are
+//! The README's steps from the builder to a cluster that outlives its Master. Here the servers are
 //! containers, so the ISO's packages are installed without its installer.
 
 use std::path::Path;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use cias_platform::Platform;
 use toml_edit::{DocumentMut, value};
 
-use crate::base::ImageVariant;
-use crate::cache;
-use crate::context::{Lab, Scenario};
-use crate::harness::workstation::{Workstation, run_script};
+use crate::context::Lab;
 use crate::net::LabNetwork;
 use crate::rack::{self, Rack};
 use crate::shell_blocks;
 use crate::site::{self, LabSite, ROOT_PASSWORD};
-
-/// The scenario.
-pub(crate) const SCENARIO: Scenario = Scenario {
-    name: "readme",
-    description: "an ordinary user follows the README with the packaged tool; three nodes of that ISO share /mnt/mfs and outlive their Master",
-    image: ImageVariant::Services,
-    run,
-};
 
 /// The ISO that the README's commands make.
 pub(crate) const ISO_NAME: &str = "cluster.iso";
@@ -35,41 +24,6 @@ pub(super) const READ_AND_WRITE: &str =
     "seq 99999 | cmp - /mnt/mfs/a/kept && echo later | dd of=/mnt/mfs/a/$(hostname) conv=fsync";
 
 const IS_GREEN: &str = "status=$(cias status); echo \"$status\"; [[ $status = OK* ]]";
-
-fn run(lab: &Lab) -> Result<()> {
-    let directory = lab.directory.join("readme-iso");
-    follow_readme(lab, &directory)?;
-
-    let net = LabNetwork::new()?;
-    let rack = form_cluster(lab, &net, SCENARIO.name, &directory)?;
-    let master = prepare_failover(&rack)?;
-    kill_master(&rack, master)?;
-
-    drop(rack);
-    cache::remove(&directory)
-}
-
-/// Installs the .deb on a fresh Debian, and has its user type the README's commands. The ISO and
-/// the site file are moved to `directory`.
-fn follow_readme(lab: &Lab, directory: &Path) -> Result<()> {
-    cache::remove(directory)?;
-    run_script("ci/package", &[])?;
-
-    let root = directory.join("workstation");
-    let workstation = Workstation::new(lab, &root)?;
-    workstation.install_package()?;
-    let screen = workstation.user_at_terminal(&quick_start_commands()?, answer_prompt)?;
-    ensure!(
-        !screen.contains("compiling"),
-        "the package lacks the storage, which was compiled:\n{screen}"
-    );
-
-    for name in [ISO_NAME, "site.toml"] {
-        std::fs::rename(workstation.home().join(name), directory.join(name))
-            .with_context(|| format!("taking the user's {name}"))?;
-    }
-    cache::remove(&root)
-}
 
 /// The block of the README that makes an ISO.
 pub(crate) fn quick_start_commands() -> Result<String> {

@@ -1,19 +1,23 @@
-//! The README's lines as they are written, from `apt` to the ISO, on minimal Debian 12 and 13.
+//! Each way to install the builder on a minimal Debian, and the README's lines as they are written.
+//!
+//! Only the README's `cargo install` compiles Rust here. The packages have the released programs,
+//! which `ci/package` takes from `ci/build released`.
 
 use std::path::Path;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 
-use super::builder_install::{CLONE_SCRIPT, check_build};
-use super::readme::{ISO_NAME, answer_prompt, quick_start_commands};
+use super::builder_install::{self, check_build};
+use super::readme::{self, ISO_NAME, answer_prompt, quick_start_commands};
 use crate::base::ImageVariant;
 use crate::context::{Lab, Scenario};
 use crate::harness::workstation::{Workstation, path_arg, run_script};
+use crate::net::LabNetwork;
 use crate::{cache, shell_blocks};
 
 pub(crate) const SCENARIO: Scenario = Scenario {
     name: "readme-install",
-    description: "on minimal Debian 12 and 13, an ordinary user types the README's lines, and gets an ISO of each platform",
+    description: "on minimal Debian 12 and 13, an ordinary user installs the builder in each way and types the README's lines; three nodes of that ISO outlive their Master",
     image: ImageVariant::Services,
     run,
 };
@@ -36,11 +40,59 @@ const COPY_RUST: &str = r#"
     echo 'export PATH=$HOME/.cargo/bin:$PATH CARGO_NET_OFFLINE=true' >>"$1"/.profile
 "#;
 
+/// Copies the tracked files of this repository into a new one, because CI's own may lack its
+/// history.
+const CLONE_SCRIPT: &str = "\
+    git ls-files -z | tar --null --files-from=- --create | tar --extract --directory \"$1\"\n\
+    cd \"$1\" && git init --quiet && git add --all\n\
+    git -c user.name=lab -c user.email=lab@example.com commit --quiet --message 'the files of today'\n";
+
+fn run(lab: &Lab) -> Result<()> {
+    let directory = lab.directory.join("workstations");
+    cache::remove(&directory)?;
+
+    builder_install::pack_twice()?;
+    let workstation = Workstation::new(lab, &directory.join("without-rust"), "bookworm")?;
+    workstation.install_package()?;
+    make_iso_with_package(&workstation, &directory)?;
+    check_failover(lab, &directory)?;
+    builder_install::check_packages(&workstation)?;
+
+    // The README's lines install a C compiler, so only this workstation shows what is missing.
+    install_with_cargo(lab, &directory, &workstation.home().join("cias-builder"))?;
+    builder_install::check_storage_compiled_once(&workstation, "/home/anna")?;
+    check_build(&workstation, "/home/anna")?;
+    cache::remove(&directory)
+}
+
+/// The user types the README's commands. The ISO and the site file are moved to `directory`.
+fn make_iso_with_package(workstation: &Workstation, directory: &Path) -> Result<()> {
+    let screen = workstation.user_at_terminal(&quick_start_commands()?, answer_prompt)?;
+    ensure!(
+        !screen.contains("compiling"),
+        "the package lacks the storage, which was compiled:\n{screen}"
+    );
+
+    for name in [ISO_NAME, "site.toml"] {
+        std::fs::rename(workstation.home().join(name), directory.join(name))
+            .with_context(|| format!("taking the user's {name}"))?;
+    }
+    Ok(())
+}
+
+/// Three nodes of the ISO in `directory` outlive their Master.
+fn check_failover(lab: &Lab, directory: &Path) -> Result<()> {
+    let net = LabNetwork::new()?;
+    let rack = readme::form_cluster(lab, &net, SCENARIO.name, directory)?;
+    let master = readme::prepare_failover(&rack)?;
+    readme::kill_master(&rack, master)?;
+    Ok(())
+}
+
+/// Follows the README on Debian 12 and 13, and copies the builder of Debian 12 to `builder_copy`.
 /// The clone moves on to Debian 13 with its compiled Rust code, which saves ten minutes. `MooseFS`
 /// and keepalived are compiled on both.
-fn run(lab: &Lab) -> Result<()> {
-    let directory = lab.directory.join(SCENARIO.name);
-    cache::remove(&directory)?;
+fn install_with_cargo(lab: &Lab, directory: &Path, builder_copy: &Path) -> Result<()> {
     let clone = directory.join("clone");
     std::fs::create_dir_all(&clone).with_context(|| format!("making {}", clone.display()))?;
     run_script(CLONE_SCRIPT, &[&path_arg(&clone)])?;
@@ -49,12 +101,20 @@ fn run(lab: &Lab) -> Result<()> {
 
     for suite in ["bookworm", "trixie"] {
         let root = directory.join(suite);
-        let workstation = Workstation::with_suite(lab, &root, suite)?;
+        let workstation = Workstation::new(lab, &root, suite)?;
         follow_readme(&workstation, &clone).with_context(|| format!("on Debian {suite}"))?;
         eprintln!("lab: {}: passed on Debian {suite}", SCENARIO.name);
+
+        if suite == "bookworm" {
+            std::fs::copy(
+                workstation.home().join(".cargo/bin/cias-builder"),
+                builder_copy,
+            )
+            .context("copying the builder that cargo has installed")?;
+        }
         cache::remove(&root)?;
     }
-    cache::remove(&directory)
+    Ok(())
 }
 
 fn follow_readme(workstation: &Workstation, clone: &Path) -> Result<()> {
@@ -76,7 +136,6 @@ fn follow_readme(workstation: &Workstation, clone: &Path) -> Result<()> {
     std::fs::rename(home.join("cias"), clone)?;
 
     // The ISO in the home directory is that of Proxmox VE 3.2.
-    workstation.run_as_user("openssl passwd -6 secret >hash")?;
     check_build(workstation, "/home/anna/.cargo/bin")
 }
 
