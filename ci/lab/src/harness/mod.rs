@@ -5,7 +5,6 @@ pub(crate) mod browser;
 pub(crate) mod fleet;
 pub mod install_run;
 pub(crate) mod intruder;
-pub(crate) mod manual_install;
 pub(crate) mod notification_checks;
 pub(crate) mod saved_clusters;
 pub(crate) mod service_checks;

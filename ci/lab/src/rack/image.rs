@@ -27,7 +27,26 @@ const SYNC_SCRIPT: &str = include_str!("sync.sh");
 /// The directory with the disk `system`, a blank disk `data`, the site file and our package
 /// `cias.deb`.
 pub fn ensure(lab: &Lab) -> Result<PathBuf> {
-    let directory = lab.directory.join("container");
+    ensure_cached(lab, "container", install)
+}
+
+/// The same for a server of Proxmox VE 3.2 that was installed by the stock boot label.
+pub(crate) fn ensure_installed_by_hand(lab: &Lab) -> Result<PathBuf> {
+    ensure_cached(lab, "container-by-hand", |lab, iso, directory| {
+        let root = directory.join("root");
+        unpack_base_system(&IsoImage::open(iso)?, &root)?;
+        // Our package tells the boot labels apart by the kernel's command line.
+        write_file(&root, "/proc/cmdline", 0o644, "quiet\n")?;
+        install_unpacked(lab, directory)
+    })
+}
+
+fn ensure_cached(
+    lab: &Lab,
+    name: &str,
+    install: fn(&Lab, &Path, &Path) -> Result<()>,
+) -> Result<PathBuf> {
+    let directory = lab.directory.join(name);
     let mut parts = install_run::installation_inputs(lab)?;
     parts.extend(
         [

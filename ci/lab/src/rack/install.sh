@@ -2,7 +2,7 @@
 # A stand-in for the stock installer, for servers in containers: installs the packages in /tmp of the base system that is the root.
 set -euo pipefail
 export DEBIAN_FRONTEND=noninteractive
-echo cias.auto >/proc/cmdline
+[ -e /proc/cmdline ] || echo cias.auto >/proc/cmdline
 printf '#!/bin/sh\nexit 101\n' >/usr/sbin/policy-rc.d
 chmod +x /usr/sbin/policy-rc.d
 : >/proxmox_install_mode

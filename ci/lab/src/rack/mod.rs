@@ -227,7 +227,7 @@ impl<'n> Rack<'n> {
     }
 
     /// Adds a server with copies of the disks in this directory.
-    fn add_server_with_disks(
+    pub(crate) fn add_server_with_disks(
         &mut self,
         disks: &Path,
         platform: Platform,

@@ -494,6 +494,17 @@ impl<'n> RackServer<'n> {
     pub(crate) fn run(&self, line: &str) -> Result<String> {
         self.run_expecting(line, 0, &[])
     }
+
+    /// Runs a line that must succeed, and print exactly `wanted`.
+    pub(crate) fn assert_output(&self, line: &str, wanted: &str) -> Result<()> {
+        let found = self.run(line)?;
+        ensure!(
+            found == wanted,
+            "server {}: `{line}`: found {found:?}, wanted {wanted:?}",
+            self.number
+        );
+        Ok(())
+    }
 }
 
 impl Drop for RackServer<'_> {

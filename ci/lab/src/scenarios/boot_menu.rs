@@ -10,8 +10,10 @@ use crate::backends::qemu::guest::QemuGuest;
 use crate::context::Lab;
 use crate::harness::asserts;
 use crate::harness::install_run::{BOOT_TIMEOUT, InstallRun};
-use crate::harness::manual_install::XINIT_STARTED;
 use crate::site::FOUNDER_SERIAL;
+
+/// What the stock X starter prints before the installer's pages.
+const XINIT_STARTED: &str = "LAB vendor xinit started with: -- -dpi 96";
 
 /// A person types the stock label and gets the stock installer.
 pub(crate) fn vendor_label(lab: &Lab) -> Result<()> {

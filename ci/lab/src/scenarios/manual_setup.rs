@@ -1,200 +1,159 @@
-//! Installation by hand: a person installs Proxmox VE by the stock label, and then runs `cias
-//! setup`.
+//! Servers in containers run Proxmox VE as a person has installed it, until `cias setup` makes them
+//! nodes.
 
-use std::io::Read;
+use std::path::Path;
+use std::process;
+use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
-use cias_builder::formats::iso9660::{IsoEntry, IsoImage};
+use anyhow::{Result, ensure};
+use cias_host::quote;
 
-use crate::backends::qemu::guest;
-use crate::backends::qemu::guest::QemuGuest;
-use crate::context::Lab;
-use crate::harness::install_run::{BOOT_TIMEOUT, FOUNDER_ADDRESS, InstallRun};
-use crate::harness::manual_install::{KEY_ACCEPTED, ManualInstall};
-use crate::harness::ssh_node::SshNode;
-use crate::site::FOUNDER_SERIAL;
+use crate::base::ImageVariant;
+use crate::context::{Lab, Scenario};
+use crate::net::{LAB_ADDRESS, LabNetwork};
+use crate::rack::{self, NODE_NAMES, Rack, RackServer};
+use crate::{terminal, wait};
+
+pub(super) const SCENARIO: Scenario = Scenario {
+    name: "manual-setup",
+    description: "of two servers that a person has installed, `cias setup` makes the founder and a node that joins it",
+    image: ImageVariant::Services,
+    run,
+};
 
 /// `cias setup` as the original plan has it: with a file as the argument.
 const SETUP_COMMAND: &str = "dlll_cias-setup.sh /root/site.toml";
 
-/// The nodes' addresses and names by the address plan: the founder's, and the first that it
-/// assigns.
-const NODES: [(&str, &str); 2] = [
-    (FOUNDER_ADDRESS, "pve-rack-a-0-1"),
-    ("10.254.1.1", "pve-rack-a-1-1"),
-];
+const SETUP_TIMEOUT: Duration = Duration::from_mins(6);
 
-/// One becomes the founder, and the other joins it.
-pub(crate) fn manual_setup(lab: &Lab) -> Result<()> {
-    let run = InstallRun::prepare(lab, "manual-setup", FOUNDER_SERIAL, |_| ())?;
-    run.put_foreign_data()?;
-    let servers = [
-        ManualInstall::first(&run, "byhand", "10.1.2.3"),
-        ManualInstall::second(&run, "another", "10.1.2.4")?,
-    ];
-    {
-        let mut guests = servers
-            .iter()
-            .map(|server| server.boot_stock_installer(&run))
-            .collect::<Result<Vec<_>>>()?;
-        for (server, guest) in servers.iter().zip(&mut guests) {
-            server.fill_installer_pages(guest)?;
-        }
-        for guest in &mut guests {
-            ManualInstall::wait_until_installed(guest)?;
-        }
-    }
+/// The host names and the addresses that the person has entered.
+const SERVERS: [(&str, &str); 2] = [("byhand", "10.1.2.3"), ("another", "10.1.2.4")];
 
-    let mut guests = servers
-        .iter()
-        .map(|server| server.boot_and_log_in(&run))
-        .collect::<Result<Vec<_>>>()?;
-    for server in &servers {
-        assert_untouched(&run, server)?;
-        let site = std::fs::read_to_string(&run.site.file).context("reading the lab's site")?;
-        server.assert_output_with_stdin(&run, "umask 077 && cat >/root/site.toml", &site, "")?;
+fn run(lab: &Lab) -> Result<()> {
+    let disks = rack::image::ensure_installed_by_hand(lab)?;
+    let net = LabNetwork::new()?;
+    let mut rack = Rack::new(lab, &net, SCENARIO.name)?;
+    for (name, address) in SERVERS {
+        start_server(&mut rack, &disks, name, address)?;
     }
-
-    reinstall_package(&run, &servers[0])?;
-    check_refusal_without_terminal(&run, &servers[0])?;
-    for guest in &guests {
-        let console = guest.console();
-        let since_login = console.rsplit(KEY_ACCEPTED).next().unwrap_or_default();
-        ensure!(
-            !since_login.contains("cias"),
-            "the console is the person's, and it said: {since_login}"
-        );
-    }
-
-    // The joining server's setup ends with 6 (try later); its agent continues once the Master
-    // assigns an address.
-    for (number, code) in [0, 6].into_iter().enumerate() {
-        run_setup(&mut guests[number], code)?;
-        let node = node(&run, NODES[number].0);
-        guest::wait_until_all(&mut guests, "node that is done", BOOT_TIMEOUT, |_| {
-            Ok(node.is_done()?.then_some(()))
-        })?;
-    }
-    for ((address, name), disks) in NODES.into_iter().zip(["2", "1"]) {
-        assert_is_node(&node(&run, address), name, disks)?;
-    }
-
-    // After a forced power-off both come up as nodes by themselves.
-    for (address, _) in NODES {
-        node(&run, address)
-            .run("nohup sh -c 'sleep 1; poweroff -f' >/dev/null 2>&1 </dev/null &")?;
-    }
-    for guest in &mut guests {
-        guest.wait_for_exit(BOOT_TIMEOUT)?;
-    }
-    drop(guests);
-
-    let mut guests = servers
-        .iter()
-        .map(|server| server.power_on(&run))
-        .collect::<Result<Vec<_>>>()?;
-    for (address, name) in NODES {
-        let node = node(&run, address);
-        guest::wait_until_all(
-            &mut guests,
-            &format!("done at {address}"),
-            BOOT_TIMEOUT,
-            |_| Ok(node.is_done()?.then_some(())),
+    for (index, (name, _)) in SERVERS.into_iter().enumerate() {
+        rack.wait_on(
+            index,
+            "[ -L /etc/pve/local ] && [ -e /run/sshd.pid ] && ! pidof -x rc",
         )?;
-        node.assert_output("hostname", name)?;
+        assert_untouched(&rack.servers[index], name)?;
     }
-    Ok(())
+    check_package_and_refusal(&rack)?;
+
+    // The second server's setup ends with 6 (try later), and its agent goes on once the Master has
+    // assigned an address.
+    for (server, code) in rack.servers.iter().zip([0, 6]) {
+        run_setup_at_terminal(server, code)?;
+    }
+    check_nodes(&rack)?;
+    rack.note("both servers are nodes");
+
+    // `poweroff -f` syncs the disks, but stops no service.
+    rack.stop_without_loss()?;
+    rack.servers.iter().try_for_each(RackServer::power_on)?;
+    check_nodes(&rack)
 }
 
-fn node<'a>(run: &'a InstallRun, address: &'a str) -> SshNode<'a> {
-    SshNode {
-        net: &run.net,
-        key: &run.site.key,
-        address,
-    }
+/// Starts a server with the files that the stock installer makes of the person's answers.
+fn start_server(rack: &mut Rack, disks: &Path, name: &str, address: &str) -> Result<()> {
+    let site = rack.site.to_string();
+    let hosts = format!("127.0.0.1 localhost\n{address} {name}.example.com {name} pvelocalhost\n");
+    let interfaces = format!(
+        "auto lo\niface lo inet loopback\n\nauto vmbr0\niface vmbr0 inet static\n\taddress {address}\n\
+         \tnetmask 255.0.0.0\n\tgateway {LAB_ADDRESS}\n\tbridge_ports eth0\n\tbridge_stp off\n\tbridge_fd 0\n"
+    );
+
+    let server = rack.add_server_with_disks(disks, rack.platform)?;
+    server.write_file("/etc/hostname", 0o644, format!("{name}\n"))?;
+    server.write_file("/etc/hosts", 0o644, hosts)?;
+    server.write_file("/etc/network/interfaces", 0o644, interfaces)?;
+    server.write_file(
+        "/etc/network/if-pre-up.d/0-lab",
+        0o755,
+        include_str!("plain-nic.sh"),
+    )?;
+    server.write_file("/root/site.toml", 0o600, site)?;
+    server.power_on()
 }
 
 /// Without `cias setup` a server stays the person's: Proxmox VE runs under the name that they gave,
 /// and no disk was touched.
-fn assert_untouched(run: &InstallRun, server: &ManualInstall) -> Result<()> {
-    server.assert_output(run, "test -L /etc/pve/local && hostname", server.name)?;
-    server.assert_output(run, "ls /sys/class/net/vmbr0/brif", "eth0")?;
-    server.assert_output(
-        run,
-        "ls /etc/cias; test ! -e /var/lib/cias/held && grep -c ' /data' /proc/mounts || true",
-        "0",
-    )?;
-    server.assert_output(
-        run,
-        "readlink /usr/sbin/dlll_cias-setup.sh",
-        "cias-firstboot",
-    )
+fn assert_untouched(server: &RackServer, name: &str) -> Result<()> {
+    server.assert_output("hostname", name)?;
+    server.assert_output("readlink /etc/pve/local", &format!("nodes/{name}"))?;
+    server.assert_output("ls /sys/class/net/vmbr0/brif", "eth0")?;
+    server.assert_output("ls /etc/cias", "")?;
+    server.run("[ ! -e /var/lib/cias/held ] && cmp -n 16M /dev/xvdb /dev/zero")?;
+    server.assert_output("readlink /usr/sbin/dlll_cias-setup.sh", "cias-firstboot")
 }
 
-/// Removes the package and installs it on the running system, as after an installation from the
-/// stock ISO.
-fn reinstall_package(run: &InstallRun, server: &ManualInstall) -> Result<()> {
-    let image = IsoImage::open(&run.iso)?;
-    let is_ours = |entry: &&IsoEntry| entry.path.starts_with("/proxmox/packages/cias-firstboot_");
-    let entry = image
-        .children("/proxmox/packages")
-        .find(is_ours)
-        .context("finding our package")?;
-    let mut package = Vec::new();
-    image
-        .reader(entry)?
-        .read_to_end(&mut package)
-        .context("reading our package")?;
+/// Neither the package's installation on a running system nor a setup without a terminal begins
+/// anything, or writes to the person's console.
+fn check_package_and_refusal(rack: &Rack) -> Result<()> {
+    let consoles: Vec<String> = rack.servers.iter().map(RackServer::console).collect();
 
-    let remove_and_upload = "dpkg -P cias-firstboot >&2 && test ! -e /usr/sbin/cias-firstboot && base64 -d >/root/cias.deb";
-    server.assert_output_with_stdin(run, remove_and_upload, &STANDARD.encode(package), "")?;
-    server.assert_output(
-        run,
-        "dpkg -i /root/cias.deb >&2 && readlink /usr/sbin/dlll_cias-setup.sh",
-        "cias-firstboot",
-    )
-}
+    let server = &rack.servers[0];
+    server.run("dpkg -P cias-firstboot && [ ! -e /usr/sbin/cias-firstboot ]")?;
+    server.run("dpkg -i /root/cias.deb")?;
+    server.run_expecting(SETUP_COMMAND, 5, &["no terminal"])?;
+    server.run("[ ! -e /var/lib/cias/journal.json ]")?;
+    assert_untouched(server, SERVERS[0].0)?;
 
-/// Without --yes and without a terminal nothing begins.
-fn check_refusal_without_terminal(run: &InstallRun, server: &ManualInstall) -> Result<()> {
-    let refused = run
-        .net
-        .ssh(server.address, &run.site.key, SETUP_COMMAND, "")?;
-    ensure!(
-        refused.code == 5,
-        "found exit code {}, wanted 5: {}{}",
-        refused.code,
-        refused.stdout,
-        refused.stderr
-    );
-    server.assert_output(
-        run,
-        "test ! -e /var/lib/cias/journal.json && hostname",
-        server.name,
-    )
+    for (server, before) in rack.servers.iter().zip(consoles) {
+        let added = server.console().replacen(&before, "", 1);
+        ensure!(
+            !added.contains("cias"),
+            "the console is the person's, and it said: {added}"
+        );
+    }
+    Ok(())
 }
 
 /// The person reads the plan and presses Enter, and the command ends with `code`.
-fn run_setup(guest: &mut QemuGuest, code: u8) -> Result<()> {
-    guest.send(&format!("{SETUP_COMMAND}; echo SETUP-$((6 * 7))-$?\n"))?;
-    guest.wait_for("Press Enter to do all this", BOOT_TIMEOUT)?;
-    guest.send("\n")?;
-    guest.wait_for(&format!("SETUP-42-{code}"), BOOT_TIMEOUT)
+fn run_setup_at_terminal(server: &RackServer, code: u8) -> Result<()> {
+    const QUESTION: &str = "Press Enter to do all this";
+
+    let shell = server.shell_command(&format!("{SETUP_COMMAND}; [ $? = {code} ]"))?;
+    let arguments: Vec<String> = shell.arguments().iter().map(quote::argument).collect();
+    let line = format!("{} {}", shell.program(), arguments.join(" "));
+    let mut session = process::Command::new("timeout");
+    session.arg(wait::scaled(SETUP_TIMEOUT).as_secs().to_string());
+    session.args([
+        "script",
+        "--quiet",
+        "--return",
+        "--command",
+        &line,
+        "/dev/null",
+    ]);
+
+    let (succeeded, screen) = terminal::converse(&mut session, |shown| {
+        shown.contains(QUESTION).then(String::new)
+    })?;
+    ensure!(
+        succeeded && screen.contains(QUESTION),
+        "the setup must ask, and end with {code}. The terminal showed:\n{screen}"
+    );
+    Ok(())
 }
 
-/// The node has its name and network by the plan, nothing that the person set, and sees both nodes.
-fn assert_is_node(node: &SshNode, name: &str, disks: &str) -> Result<()> {
-    node.assert_output("hostname", name)?;
-    node.assert_output("mount | grep -c ' on /data/.* type ext4 '", disks)?;
-    node.assert_output("readlink /etc/pve/local", &format!("nodes/{name}"))?;
-    node.assert_output("ls /etc/pve/nodes", &NODES.map(|(_, name)| name).join("\n"))?;
-    node.assert_output("ls /sys/class/net/vmbr0/brif", "bond0")?;
-    node.assert_output("cat /sys/class/net/bond0/bonding/slaves", "eth0 eth1")?;
-    node.assert_output("ip -4 -o addr show | grep -c ' 10.1.2.' || true", "0")?;
-    node.assert_output(
-        "test -f /var/lib/pve-cluster/config.db.before-cias && stat -c %a /etc/cias/site.toml",
-        "600",
-    )
+/// Each node has its name and network by the plan, nothing that the person set, and sees the other.
+fn check_nodes(rack: &Rack) -> Result<()> {
+    rack.wait_until_joined(2)?;
+    for (node, name) in rack.servers.iter().zip(NODE_NAMES) {
+        node.assert_output("hostname", name)?;
+        node.assert_output("grep -c ' /data/.* ext4 ' /proc/mounts", "1")?;
+        node.assert_output("readlink /etc/pve/local", &format!("nodes/{name}"))?;
+        node.assert_output("ls /etc/pve/nodes", &NODE_NAMES[..2].join("\n"))?;
+        node.assert_output("ls /sys/class/net/vmbr0/brif", "bond0")?;
+        node.run("! ip -4 -o address | grep -F ' 10.1.2.'")?;
+        node.run("[ -f /var/lib/pve-cluster/config.db.before-cias ]")?;
+        node.assert_output("stat -c %a /etc/cias/site.toml", "600")?;
+    }
+    Ok(())
 }

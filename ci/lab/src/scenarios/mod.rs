@@ -49,6 +49,7 @@ pub fn all() -> impl Iterator<Item = &'static Scenario> {
     in_qemu.chain(in_containers).chain([
         &pve9_contract::SCENARIO,
         &founder_reinstalled::SCENARIO,
+        &manual_setup::SCENARIO,
         &readme_install::SCENARIO,
         &attacker::SCENARIO,
         &segment::TWO_SITES,
@@ -218,12 +219,6 @@ pub(crate) const QEMU_SCENARIOS: &[Scenario] = &[
         description: "a server that the site does not pin waits, says so, and boots to a login prompt",
         image: ImageVariant::Plain,
         run: one_node::not_founder,
-    },
-    Scenario {
-        name: "manual-setup",
-        description: "of two servers that a person installed by the stock label, `cias setup` makes the founder and a node that joins it",
-        image: ImageVariant::Plain,
-        run: manual_setup::manual_setup,
     },
     Scenario {
         name: "late-joiner",
