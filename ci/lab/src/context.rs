@@ -20,9 +20,6 @@ pub struct Lab {
     pub base_options: BaseOptions,
     /// The programs under test.
     pub programs: ProgramsUnderTest,
-    /// Limit on each server's processor time in a cluster, in percent of one processor; `None` is
-    /// no limit.
-    pub cpu_percent: Option<u8>,
     /// A tar archive of Proxmox's real programs, which servers in containers get instead of the
     /// stand-ins.
     pub real_programs: Option<PathBuf>,

@@ -23,7 +23,7 @@ mod in_use; // a rack with large images, slow hardware and busy guests
 
 pub mod rack; // whole servers in containers
 
-pub mod harness; // installed servers, saved clusters and checks that scenarios share
+pub mod harness; // installed servers, workstations and checks that scenarios share
 
 pub mod context; // what a scenario runs with
 

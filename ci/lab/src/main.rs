@@ -87,9 +87,6 @@ enum Command {
         /// How many times slower than a quick machine this one is; deadlines grow by this factor
         #[arg(long, default_value_t = 1.0)]
         slower: f64,
-        /// Limit each server of a cluster to this percentage of a processor
-        #[arg(long, value_parser = clap::value_parser!(u8).range(5..))]
-        processor: Option<u8>,
         #[command(flatten)]
         program_args: ProgramArgs,
     },
@@ -229,14 +226,11 @@ fn run(cli: Cli) -> Result<()> {
             names,
             pve9,
             slower,
-            processor,
             program_args,
         } => {
             scale_deadlines(slower);
             let scenarios = select_scenarios(&names, pve9)?;
-            let mut factory = factory(program_args)?;
-            factory.processor = processor;
-            run_scenarios(&factory, &scenarios)
+            run_scenarios(&factory(program_args)?, &scenarios)
         }
         Command::Soak(args) => soak(args, factory),
         Command::SoakNodes(mut args) => {
@@ -313,7 +307,6 @@ fn repeated_options(pve9: bool, slower: f64, program_args: &ProgramArgs) -> Stri
 struct LabFactory {
     options: base::BaseOptions,
     programs: ProgramsUnderTest,
-    processor: Option<u8>,
     real_programs: Option<PathBuf>,
 }
 
@@ -345,7 +338,6 @@ impl LabFactory {
         Ok(Self {
             options,
             programs,
-            processor: None,
             real_programs: program_args.proxmox,
         })
     }
@@ -374,7 +366,6 @@ impl LabFactory {
             base: ensure_image(&base_options)?,
             base_options,
             programs: self.programs.clone(),
-            cpu_percent: self.processor,
             real_programs: self.real_programs.clone(),
         })
     }

@@ -28,8 +28,7 @@ pub(crate) struct Nas<'n> {
 }
 
 impl<'n> Nas<'n> {
-    /// Starts a NAS at `address` that exports `/NAME`. The files are below `directory` and stay
-    /// there from run to run, because saved servers have mounted them.
+    /// Starts a NAS at `address` that exports `/NAME`. The files are below `directory`.
     pub(crate) fn start(
         net: &'n LabNetwork,
         directory: &Path,
@@ -62,8 +61,9 @@ impl<'n> Nas<'n> {
     }
 
     /// Powers the NAS on, and waits until it answers.
-    pub(crate) fn power_on(&mut self) -> Result<()> {
-        self.change_address("add")?;
+    fn power_on(&mut self) -> Result<()> {
+        self.net
+            .ip(&format!("address add {}/8 dev lan", self.address))?;
         let log = self.directory.join("log");
         let output =
             std::fs::File::create(self.directory.join("output")).context("making the NAS's log")?;
@@ -117,32 +117,15 @@ impl<'n> Nas<'n> {
         );
         Ok(())
     }
+}
 
-    /// Powers the NAS off, so that nothing answers at its address.
-    pub(crate) fn power_off(&mut self) -> Result<()> {
-        self.kill_server();
-        self.change_address("delete")
-    }
-
-    fn change_address(&self, verb: &str) -> Result<()> {
-        let address = format!("{}/8", self.address);
-        self.net
-            .run(&Command::new("ip").args(["address", verb, &address, "dev", "lan"]))?;
-        Ok(())
-    }
-
-    fn kill_server(&mut self) {
+impl Drop for Nas<'_> {
+    fn drop(&mut self) {
         if let Some(mut server) = self.server.take() {
             // The server may have ended by itself, so errors are expected.
             let _ = server.kill();
             let _ = server.wait();
         }
-    }
-}
-
-impl Drop for Nas<'_> {
-    fn drop(&mut self) {
-        self.kill_server();
     }
 }
 

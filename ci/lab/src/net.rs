@@ -49,7 +49,7 @@ impl LabNetwork {
             &format!("address add {LAB_ADDRESS}/8 dev lan"),
             "link set lan up",
         ] {
-            net.run(&Command::new("ip").args(line.split(' ')))?;
+            net.ip(line)?;
         }
         Ok(net)
     }
@@ -86,7 +86,7 @@ impl LabNetwork {
             format!("tuntap add {name} mode tap"),
             format!("link set {name} master lan up"),
         ] {
-            self.run(&Command::new("ip").args(line.split(' ')))?;
+            self.ip(&line)?;
         }
         Ok(())
     }
@@ -183,6 +183,12 @@ impl LabNetwork {
             output.stderr
         );
         Ok(output.code == 0)
+    }
+
+    /// Runs `ip` inside, with arguments that are separated by single spaces.
+    pub(crate) fn ip(&self, arguments: &str) -> Result<()> {
+        self.run(&Command::new("ip").args(arguments.split(' ')))?;
+        Ok(())
     }
 
     /// Runs a command inside; any exit code but 0 is an error.

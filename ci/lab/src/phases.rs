@@ -30,18 +30,13 @@ impl PhaseTimes {
         }
     }
 
-    /// Continues the phases that were kept in `file`, as if the last of them had just ended.
-    pub(crate) fn resume_from(file: &Path) -> Result<Self> {
-        let (rows, last) = read_phases(file)?;
-        let start = Instant::now()
-            .checked_sub(last)
-            .context("going back before this machine's start")?;
-        Ok(Self { start, rows })
-    }
-
     /// How long the phases took that were kept in `file`.
     pub(crate) fn total_duration(file: &Path) -> Result<Duration> {
-        read_phases(file).map(|(_, last)| last)
+        let reading = || format!("reading {}", file.display());
+        let text = std::fs::read(file).with_context(reading)?;
+        let records: Vec<PhaseRecord> = serde_json::from_slice(&text).with_context(reading)?;
+        let seconds = records.last().map_or(0.0, |last| last.seconds);
+        Ok(Duration::from_secs_f64(seconds))
     }
 
     /// Notes that something has happened now, unless it was noted before.
@@ -53,7 +48,7 @@ impl PhaseTimes {
     }
 
     /// Whether this has been noted.
-    pub(crate) fn has(&self, what: &str) -> bool {
+    fn has(&self, what: &str) -> bool {
         self.rows.iter().any(|(name, _)| name == what)
     }
 
@@ -93,19 +88,6 @@ impl PhaseTimes {
     }
 }
 
-/// The phases that [`PhaseTimes::print_and_save`] kept, and the end of the last one.
-fn read_phases(file: &Path) -> Result<(Vec<(String, Duration)>, Duration)> {
-    let text = std::fs::read(file).with_context(|| format!("reading {}", file.display()))?;
-    let records: Vec<PhaseRecord> =
-        serde_json::from_slice(&text).with_context(|| format!("reading {}", file.display()))?;
-    let rows: Vec<_> = records
-        .into_iter()
-        .map(|row| (row.what, Duration::from_secs_f64(row.seconds)))
-        .collect();
-    let last = rows.iter().map(|(_, at)| *at).max().unwrap_or_default();
-    Ok((rows, last))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -135,14 +117,6 @@ mod tests {
             serde_json::json!({"what": "identity of a", "seconds": 61.0})
         );
 
-        let mut resumed = PhaseTimes::resume_from(&file).unwrap();
-        resumed.note("done");
-        assert_eq!(resumed.rows[..3], phases.rows[..]);
-        assert!(
-            resumed.rows[3].1 >= Duration::from_secs(90),
-            "{:?}",
-            resumed.rows[3]
-        );
         assert_eq!(
             PhaseTimes::total_duration(&file).unwrap(),
             Duration::from_secs(90)

@@ -11,7 +11,7 @@ use toml_edit::{DocumentMut, value};
 use super::control::{ControlSocket, DemoReply, DemoRequest};
 use super::relay;
 use crate::context::Lab;
-use crate::harness::saved_clusters::NODE_ADDRESSES;
+use crate::harness::cluster::NODE_ADDRESSES;
 use crate::net::LabNetwork;
 use crate::rack::{self, NODE_NAMES, Rack, STATUS_PAGE_PORT};
 use crate::{cache, ceph, site};

@@ -20,12 +20,7 @@ pub(crate) struct SshNode<'a> {
 impl SshNode<'_> {
     /// Standard output of a command that must succeed.
     pub(crate) fn run(&self, command: &str) -> Result<String> {
-        self.run_with_stdin(command, "")
-    }
-
-    /// Standard output of a command that must succeed with `stdin` as its standard input.
-    pub(crate) fn run_with_stdin(&self, command: &str, stdin: &str) -> Result<String> {
-        let output = self.net.ssh(self.address, self.key, command, stdin)?;
+        let output = self.net.ssh(self.address, self.key, command, "")?;
         ensure!(
             output.code == 0,
             "{}: `{command}` ended with {}: {}{}",

@@ -4,7 +4,7 @@ use anyhow::Result;
 use toml_edit::value;
 
 use super::{GuestDisks, Rack};
-use crate::harness::service_cluster::VIP;
+use crate::harness::cluster::VIP;
 use crate::net::LAB_ADDRESS;
 
 pub(crate) const GATEWAY: u32 = 100;

@@ -39,7 +39,7 @@ use self::platform::PlatformShell;
 pub(crate) use self::server::RackServer;
 use crate::base::ImageVariant;
 use crate::context::Lab;
-use crate::harness::service_cluster::VIP;
+use crate::harness::cluster::VIP;
 use crate::net::{LabNetwork, METADATA_CLIENT_ADDRESS};
 use crate::node_shell::ELECTOR_PID;
 use crate::sink::MessageSink;
@@ -56,6 +56,9 @@ const MIN_RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 /// The lab's own address in the LAN, where the mail relay is.
 pub(crate) const MAIL_RELAY: &str = crate::net::LAB_ADDRESS;
+
+/// The Master's address in the upstream network.
+pub(crate) const WAN_ADDRESS: &str = "192.168.56.101";
 
 /// The upstream router, which the lab stands in for.
 pub(crate) const UPSTREAM_ROUTER: &str = "192.168.56.1";
@@ -121,7 +124,7 @@ pub(crate) struct Rack<'n> {
     has_slow_hardware: bool,
     name: &'n str,
     image: PathBuf,
-    mail_sink: MessageSink<Mail>,
+    pub(crate) mail_sink: MessageSink<Mail>,
     started_at: Instant,
 }
 
@@ -131,7 +134,7 @@ impl<'n> Rack<'n> {
         let image = image::ensure(lab)?;
         let mut site: DocumentMut = std::fs::read_to_string(image.join("site.toml"))?.parse()?;
         site["role"]["founder"]["serial"] = value("LAB-0");
-        site["network"]["wan_address"] = value("192.168.56.101/24");
+        site["network"]["wan_address"] = value(format!("{WAN_ADDRESS}/24"));
         site["network"]["wan_gateway"] = value(UPSTREAM_ROUTER);
         site["notify"]["relay"] = value(MAIL_RELAY);
         postpone_backups(&mut site);
@@ -303,7 +306,8 @@ impl<'n> Rack<'n> {
         self.wait_until_done()
     }
 
-    fn wait_until_done(&self) -> Result<()> {
+    /// Waits until the servers that are on have run all their steps.
+    pub(crate) fn wait_until_done(&self) -> Result<()> {
         let moosefs_switch = self
             .site
             .get("moosefs")

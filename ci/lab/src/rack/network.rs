@@ -56,7 +56,7 @@ impl Rack<'_> {
             // Otherwise the lab would answer there for its addresses in the LAN.
             "link set second arp off up",
         ] {
-            self.net.run(&Command::new("ip").args(line.split(' ')))?;
+            self.net.ip(line)?;
         }
         Ok(())
     }

@@ -12,9 +12,8 @@ use cias_firstboot::state::runtime::RuntimeStatus;
 
 use crate::base::ImageVariant;
 use crate::context::{Lab, Scenario};
-use crate::harness::fleet::unpin_founder;
+use crate::harness::cluster::{NODE_ADDRESSES, assert_one_cluster, unpin_founder};
 use crate::harness::intruder::{self, IntruderKeys};
-use crate::harness::saved_clusters::{NODE_ADDRESSES, assert_one_cluster};
 use crate::harness::ssh_node::SshNode;
 use crate::net::LabNetwork;
 use crate::rack::Rack;

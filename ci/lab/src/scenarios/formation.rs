@@ -1,25 +1,19 @@
 //! Servers in containers become a cluster, on either platform.
 
-use std::time::SystemTime;
-
 use anyhow::{Result, ensure};
 use cias_platform::Platform;
 use toml_edit::value;
 
+use super::service_checks;
 use crate::base::ImageVariant;
 use crate::context::{Lab, Scenario};
+use crate::harness::cluster::unpin_founder;
 use crate::net::LabNetwork;
 use crate::node_shell::{create_guest_command, online_count_is, quorum_is};
 use crate::rack::{NODE_NAMES, Rack, Traffic};
 
 /// All scenarios of this module.
 pub(crate) const ALL: &[Scenario] = &[
-    Scenario {
-        name: "cluster-forms",
-        description: "three servers in containers elect a founder and form a cluster, whose services outlive a restart of our daemons",
-        image: ImageVariant::Services,
-        run: cluster_forms,
-    },
     Scenario {
         name: "silent-ports",
         description: "behind switch ports that pass nothing one server waits and two create a cluster each, and all become one cluster afterwards",
@@ -58,50 +52,11 @@ pub(crate) const ALL: &[Scenario] = &[
     },
 ];
 
-/// Prints the process ids of the daemons that ours have started.
-const SERVICE_PROCESSES: &str =
-    "pgrep -x 'mfsmaster|mfschunkserver|mfsmetalogger|mfsmount|keepalived|corosync|pmxcfs'";
-
 /// A rack whose site pins no founder.
 fn unpinned_rack<'n>(lab: &'n Lab, net: &'n LabNetwork, name: &'n str) -> Result<Rack<'n>> {
     let mut rack = Rack::new(lab, net, name)?;
-    if let Some(role) = rack.site["role"].as_table_like_mut() {
-        role.remove("founder");
-    }
+    unpin_founder(&mut rack.site);
     Ok(rack)
-}
-
-fn cluster_forms(lab: &Lab) -> Result<()> {
-    let net = LabNetwork::new()?;
-    let mut rack = unpinned_rack(lab, &net, "cluster-forms")?;
-    for _ in 0..3 {
-        rack.add_server()?;
-    }
-
-    let powered_on_at = SystemTime::now();
-    for server in &rack.servers {
-        server.power_on()?;
-    }
-    rack.wait_until_joined(3)?;
-    rack.print_timeline(powered_on_at)?;
-    rack.wait_until_healthy(3)?;
-
-    let mut names = Vec::new();
-    for server in &rack.servers {
-        names.push(server.run("hostname")?);
-        server.run("hostname >/etc/pve/from-$HOSTNAME")?;
-    }
-    names.sort();
-    ensure!(names == NODE_NAMES[..3], "found the nodes {names:?}");
-    for server in &rack.servers {
-        server.run_expecting("cat /etc/pve/from-*", 0, &NODE_NAMES[..3])?;
-    }
-
-    check_commands(&rack)?;
-    if rack.platform == Platform::Pve9 {
-        check_units(&rack)?;
-    }
-    Ok(())
 }
 
 fn silent_ports(lab: &Lab) -> Result<()> {
@@ -172,44 +127,6 @@ fn corosync_split(lab: &Lab) -> Result<()> {
     Ok(())
 }
 
-/// The commands that only read work on the Master and on another node.
-fn check_commands(rack: &Rack) -> Result<()> {
-    let master = rack.wait_for_holder_of_vip()?;
-    for index in [master, (master + 1) % 3] {
-        let node = &rack.servers[index];
-        node.run_expecting("cias plan", 0, &["nothing to do"])?;
-        node.run_expecting("cias facts", 0, &[&format!("LAB-{index}")])?;
-        node.run_expecting(
-            "cias support --out /root/bundle.tar.gz && tar -tzf /root/bundle.tar.gz",
-            0,
-            &["firstboot.log"],
-        )?;
-        node.run_expecting("pvesm status", 0, &["a_mfs"])?;
-    }
-    Ok(())
-}
-
-/// No unit has failed, and a restart of ours ends no daemon that they have started.
-fn check_units(rack: &Rack) -> Result<()> {
-    for server in &rack.servers {
-        let failed = server.run("systemctl list-units --failed --no-legend")?;
-        ensure!(failed.is_empty(), "found failed units:\n{failed}");
-        let downloads = server.run("cat /var/log/pveam.log")?;
-        ensure!(downloads.is_empty(), "pveproxy has waited for pveupdate");
-
-        let before = server.run(SERVICE_PROCESSES)?;
-        server.run("systemctl restart cias-agent cias-failover cias-provision")?;
-        let after = server.run(SERVICE_PROCESSES)?;
-        ensure!(
-            before
-                .lines()
-                .all(|id| after.lines().any(|kept| kept == id)),
-            "the restart has ended daemons: found {after:?}, wanted {before:?}"
-        );
-    }
-    rack.wait_until_healthy(3)
-}
-
 fn join_cut(lab: &Lab) -> Result<()> {
     let net = LabNetwork::new()?;
     let mut rack = Rack::new(lab, &net, "join-cut")?;
@@ -276,6 +193,7 @@ fn metadata_server_dies(lab: &Lab) -> Result<()> {
     rack.wait_on(0, "[ ! -e /var/lib/cias/moosefs-begun ]")?;
     rack.grow_to(1)?;
     rack.note("the file system was created again");
+    service_checks::check_killed_daemons_return(&rack, 0)?;
 
     for signal in ["TERM", "KILL"] {
         rack.wait_on(0, "cias run")?;

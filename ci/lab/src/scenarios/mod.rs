@@ -6,16 +6,17 @@ mod boot_menu;
 mod builder_install;
 mod busy_disks;
 mod ceph;
-mod failover;
+mod cluster_forms;
 mod formation;
 mod founder_reinstalled;
 mod gateway;
 mod health;
-mod join;
+mod late_joiner;
 mod manual_setup;
 mod media;
 mod mini_pcs;
 mod mixed_nics;
+mod notification_checks;
 mod one_node;
 mod operations;
 mod package;
@@ -28,11 +29,10 @@ mod pxe;
 pub(crate) mod readme;
 mod readme_install;
 mod segment;
-mod services;
+mod service_checks;
 mod status_page;
 mod system_volume;
 mod tagged_lan;
-mod three_nodes;
 mod two_networks;
 mod zfs;
 
@@ -47,6 +47,7 @@ pub fn all() -> impl Iterator<Item = &'static Scenario> {
         .chain(ceph::ALL);
     let in_qemu = QEMU_SCENARIOS.iter().chain(zfs::ALL);
     in_qemu.chain(in_containers).chain([
+        &cluster_forms::SCENARIO,
         &pve9_contract::SCENARIO,
         &founder_reinstalled::SCENARIO,
         &manual_setup::SCENARIO,
@@ -160,12 +161,6 @@ const NEMESIS_NETWORKS: Scenario = Scenario {
 /// The scenarios whose servers run in QEMU.
 pub(crate) const QEMU_SCENARIOS: &[Scenario] = &[
     Scenario {
-        name: "three-nodes",
-        description: "three servers powered on together become one cluster with all services, which outlives a Master whose machine hangs",
-        image: ImageVariant::Services,
-        run: three_nodes::three_nodes,
-    },
-    Scenario {
         name: "one-node",
         description: "installed unattended without video, DHCP or keyboard onto the second BIOS disk, which was used before, and provisioned (probes 12 to 15)",
         image: ImageVariant::Plain,
@@ -222,21 +217,9 @@ pub(crate) const QEMU_SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "late-joiner",
-        description: "servers whose clocks stand in 2000 and days ahead get the time and an address, and join",
-        image: ImageVariant::Plain,
-        run: join::late_joiner,
-    },
-    Scenario {
-        name: "tagged-lan",
-        description: "two servers find each other in a tagged VLAN with jumbo frames, and give guests a second VLAN",
-        image: ImageVariant::Plain,
-        run: tagged_lan::tagged_lan,
-    },
-    Scenario {
-        name: "services-one-node",
-        description: "one founder alone has the addresses, keeps files in one copy, and serves",
+        description: "a server whose clock stands in 2000 joins a founder in a tagged VLAN with jumbo frames, gets the time, and uses a NAS that comes late",
         image: ImageVariant::Services,
-        run: services::one_node,
+        run: late_joiner::run,
     },
     Scenario {
         name: "vendor-label",

@@ -4,7 +4,7 @@
 use anyhow::{Context, Result, ensure};
 use toml_edit::{DocumentMut, value};
 
-use super::tagged_lan::{self, UNTAGGED_ADDRESSES};
+use super::tagged_lan::{self, UNTAGGED_ADDRESS};
 use crate::backends::qemu::guest::QemuGuest;
 use crate::backends::qemu::hardware::BootMedia;
 use crate::backends::qemu::modern_board::{Firmware, ModernBoard};
@@ -116,8 +116,8 @@ fn under_bios(lab: &Lab) -> Result<()> {
 
     run.machine.slow_motion = Some(SlowMotion::for_this_host());
     let mut guest = boot_through_boot_check(&run)?;
-    let [address, _] = UNTAGGED_ADDRESSES;
-    tagged_lan::prepare_switch(&run.net, std::slice::from_ref(&guest))?;
+    let address = UNTAGGED_ADDRESS;
+    tagged_lan::prepare_switch(&run.net, &guest)?;
     tagged_lan::add_untagged_address(&mut guest, address)?;
     let node = SshNode {
         address,

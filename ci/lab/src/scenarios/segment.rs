@@ -6,8 +6,7 @@ use toml_edit::{DocumentMut, value};
 
 use crate::base::ImageVariant;
 use crate::context::{Lab, Scenario};
-use crate::harness::fleet::unpin_founder;
-use crate::harness::saved_clusters::{CLUSTER_NAME, NODE_ADDRESSES};
+use crate::harness::cluster::{CLUSTER_NAME, NODE_ADDRESSES, unpin_founder};
 use crate::harness::ssh_node::SshNode;
 use crate::net::LabNetwork;
 use crate::node_shell::{PRINT_MEMBERS, online_count_is};

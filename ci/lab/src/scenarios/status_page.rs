@@ -11,8 +11,7 @@ use cias_host::runner::Command;
 use crate::base::ImageVariant;
 use crate::context::{Lab, Scenario};
 use crate::harness::browser::Browser;
-use crate::harness::saved_clusters::NODE_ADDRESSES;
-use crate::harness::service_cluster::VIP;
+use crate::harness::cluster::{NODE_ADDRESSES, VIP};
 use crate::net::{LAB_ADDRESS, LabNetwork};
 use crate::rack::{self, GuestDisks, NODE_NAMES, Rack, STATUS_PAGE_PORT};
 

@@ -10,7 +10,7 @@ use cias_host::runner::{Command, HostRunner, Output, Runner};
 use cias_host::system::Sysroot;
 use cias_site::NodeIdentity;
 
-use crate::harness::saved_clusters::NODE_ADDRESSES;
+use crate::harness::cluster::NODE_ADDRESSES;
 use crate::rack::{NODE_NAMES, Rack, RackServer, Traffic};
 use crate::wait;
 

@@ -9,7 +9,6 @@ use crate::backends::qemu::slow_motion::SlowMotion;
 use crate::base::ImageVariant;
 use crate::context::{Lab, Scenario};
 use crate::harness::install_run::{BOOT_TIMEOUT, InstallRun};
-use crate::harness::service_cluster::SERVICES_MEMORY_MIB;
 use crate::rack::UPSTREAM_ROUTER;
 use crate::site::{self, FOUNDER_SERIAL, LabSite};
 
@@ -20,6 +19,9 @@ pub(crate) const SCENARIO: Scenario = Scenario {
     image: ImageVariant::Services,
     run,
 };
+
+/// With less memory the metadata server is killed at the first mount.
+const SERVICES_MEMORY_MIB: u32 = 1280;
 
 fn run(lab: &Lab) -> Result<()> {
     let image = fixtures::build_gateway_image(lab)?;

@@ -7,7 +7,7 @@ use storage_lab::Pace;
 use toml_edit::{Array, DocumentMut, value};
 
 use crate::context::Lab;
-use crate::harness::saved_clusters::NODE_ADDRESSES;
+use crate::harness::cluster::NODE_ADDRESSES;
 use crate::net::LabNetwork;
 use crate::rack::{DiskWriters, GuestDisks, GuestTraces, Guide, NODE_NAMES, Rack};
 

@@ -4,8 +4,9 @@ use anyhow::{Result, ensure};
 use cias_platform::Platform;
 use storage_lab::Pace;
 
-use crate::harness::saved_clusters::NODE_ADDRESSES;
+use crate::harness::cluster::NODE_ADDRESSES;
 use crate::rack::{DiskWriters, GuestDisks, Rack, Traffic, reach_metadata_server};
+use crate::scenarios::service_checks;
 use crate::soak::load::SplitBrainProbe;
 
 const LOCAL_GUEST: u32 = 100;
@@ -27,6 +28,7 @@ pub(crate) fn dies(rack: &mut Rack) -> Result<()> {
 
     rack.servers[0].power_on()?;
     check_return(rack)?;
+    assert_no_failure_mailed(rack)?;
     disk_writers.stop_and_check(rack)?;
     probe.finish()
 }
@@ -135,10 +137,15 @@ fn check_return(rack: &Rack) -> Result<()> {
         rack.blocks_written(0, SHARED_GUEST)? == 0,
         "the former Master has started the shared guest again"
     );
-    ensure!(
-        rack.wait_for_holder_of_vip()? != 0,
-        "the former Master has taken the VIP back"
-    );
+    let master = rack.wait_for_holder_of_vip()?;
+    ensure!(master != 0, "the former Master has taken the VIP back");
+    rack.wait_on(
+        master,
+        "grep 'run the metadata server' /var/lib/cias/journal.json",
+    )?;
+    rack.wait_on(0, r#"grep '"phase": "member"' /run/cias/agent.json"#)?;
+    rack.wait_on(0, "grep -rs '3 of 3 voters are heard' /etc/issue*")?;
+    rack.retry(|| service_checks::check_addresses(rack))?;
 
     let former_master = &rack.servers[0];
     former_master.run("! pgrep -x mfsmaster && ls /var/lib/mfs/before-reign-*/metadata.mfs*")?;
@@ -146,6 +153,21 @@ fn check_return(rack: &Rack) -> Result<()> {
         let written = rack.servers[index].run("cat /root/written")?;
         former_master.write_file("/root/checksums", 0o644, format!("{written}\n"))?;
         former_master.run("md5sum --quiet -c /root/checksums")?;
+    }
+    Ok(())
+}
+
+fn assert_no_failure_mailed(rack: &Rack) -> Result<()> {
+    for subject in [
+        "another founder or Master is there",
+        "this machine has stopped",
+        "cannot take over as the Master",
+    ] {
+        ensure!(
+            rack.count_mails(&[subject]) == 0,
+            "{subject:?} was mailed: {:#?}",
+            rack.mail_texts()
+        );
     }
     Ok(())
 }

@@ -231,7 +231,7 @@ pub(crate) const ALL: &[Scenario] = &[
         "recover-one",
         1,
         recovery::one_node,
-        "the only system disk is lost under QEMU's writes; an interrupted `cias recover` brings every flushed block back"
+        "a lone founder has all services, and its system disk is lost under QEMU's writes; an interrupted `cias recover` brings every flushed block back"
     ),
     scenario!(
         "recover-three",

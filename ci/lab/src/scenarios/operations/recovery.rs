@@ -5,6 +5,7 @@ use storage_lab::Pace;
 use toml_edit::value;
 
 use crate::rack::{DiskWriters, GATEWAY, GuestDisks, Guide, NODE_NAMES, Rack};
+use crate::scenarios::service_checks;
 
 const WAITS_FOR_DATA_DISK: &str = "cias bundle | grep 'before it is confirmed'";
 const PRINT_DATA_DISK: &str = "find /data/disk1 -type f -printf '%p %s %C@\\n' | sort";
@@ -20,6 +21,8 @@ const INTERRUPT_RECOVERY: &str = "cias recover --yes >/root/said 2>&1 & \
     kill -0 $! || { cat /root/said; exit 1; }; sleep 0.05; done; kill -KILL $!";
 
 pub(crate) fn one_node(rack: &mut Rack) -> Result<()> {
+    service_checks::check_services(rack)?;
+
     let server = &rack.servers[0];
     rack.wait_on(0, WAITS_FOR_DATA_DISK)?;
     server.run_expecting("cias recover --yes", 5, &["already runs"])?;
