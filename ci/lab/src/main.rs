@@ -87,9 +87,6 @@ enum Command {
         /// How many times slower than a quick machine this one is; deadlines grow by this factor
         #[arg(long, default_value_t = 1.0)]
         slower: f64,
-        /// Limit each server of a cluster to this percentage of a processor
-        #[arg(long, value_parser = clap::value_parser!(u8).range(5..))]
-        processor: Option<u8>,
         #[command(flatten)]
         program_args: ProgramArgs,
     },
@@ -156,10 +153,6 @@ struct ProgramArgs {
     /// The static cias-firstboot to test
     #[arg(long, default_value = "target/bin/cias-firstboot")]
     firstboot: PathBuf,
-    /// The program that servers in containers run instead, such as a debug build with the cargo
-    /// feature `failpoints`
-    #[arg(long, value_name = "PROGRAM")]
-    unpacked: Option<PathBuf>,
     /// A tar archive of Proxmox VE's real programs, which servers in containers get instead of
     /// the stand-ins
     #[arg(long, value_name = "ARCHIVE")]
@@ -234,14 +227,11 @@ fn run(cli: Cli) -> Result<()> {
             names,
             pve9,
             slower,
-            processor,
             program_args,
         } => {
             scale_deadlines(slower);
             let scenarios = select_scenarios(&names, pve9)?;
-            let mut factory = factory(program_args)?;
-            factory.processor = processor;
-            run_scenarios(&factory, &scenarios)
+            run_scenarios(&factory(program_args)?, &scenarios)
         }
         Command::Soak(args) => soak(args, factory),
         Command::SoakNodes(mut args) => {
@@ -310,22 +300,14 @@ fn variant(services: bool) -> ImageVariant {
 /// The options that the command which repeats a run of the nemesis must have.
 fn repeated_options(pve9: bool, slower: f64, program_args: &ProgramArgs) -> String {
     let platform = if pve9 { " --pve9" } else { "" };
-    let unpacked = program_args
-        .unpacked
-        .as_ref()
-        .map(|program| format!(" --unpacked {}", program.display()));
-    format!(
-        "{platform} --slower {slower}{}",
-        unpacked.unwrap_or_default()
-    )
+    let firstboot = program_args.firstboot.display();
+    format!("{platform} --slower {slower} --firstboot {firstboot}")
 }
 
 /// What each [`Lab`] is made from; an image is only built when the first scenario needs it.
 struct LabFactory {
     options: base::BaseOptions,
     programs: ProgramsUnderTest,
-    processor: Option<u8>,
-    unpacked: Option<PathBuf>,
     real_programs: Option<PathBuf>,
 }
 
@@ -357,8 +339,6 @@ impl LabFactory {
         Ok(Self {
             options,
             programs,
-            processor: None,
-            unpacked: program_args.unpacked,
             real_programs: program_args.proxmox,
         })
     }
@@ -387,8 +367,6 @@ impl LabFactory {
             base: ensure_image(&base_options)?,
             base_options,
             programs: self.programs.clone(),
-            cpu_percent: self.processor,
-            unpacked: self.unpacked.clone(),
             real_programs: self.real_programs.clone(),
         })
     }

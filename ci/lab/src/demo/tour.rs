@@ -7,7 +7,7 @@ use std::{fs, process};
 use anyhow::{Context, Result, ensure};
 
 use crate::context::Lab;
-use crate::harness::service_cluster::VIP;
+use crate::harness::cluster::VIP;
 use crate::net::LabNetwork;
 use crate::scenarios::{readme, trial};
 use crate::{cache, terminal};

@@ -39,7 +39,7 @@ use self::platform::PlatformShell;
 pub(crate) use self::server::RackServer;
 use crate::base::ImageVariant;
 use crate::context::Lab;
-use crate::harness::service_cluster::VIP;
+use crate::harness::cluster::VIP;
 use crate::net::{LabNetwork, METADATA_CLIENT_ADDRESS};
 use crate::node_shell::ELECTOR_PID;
 use crate::sink::MessageSink;
@@ -56,6 +56,9 @@ const MIN_RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 /// The lab's own address in the LAN, where the mail relay is.
 pub(crate) const MAIL_RELAY: &str = crate::net::LAB_ADDRESS;
+
+/// The Master's address in the upstream network.
+pub(crate) const WAN_ADDRESS: &str = "192.168.56.101";
 
 /// The upstream router, which the lab stands in for.
 pub(crate) const UPSTREAM_ROUTER: &str = "192.168.56.1";
@@ -121,7 +124,7 @@ pub(crate) struct Rack<'n> {
     has_slow_hardware: bool,
     name: &'n str,
     image: PathBuf,
-    mail_sink: MessageSink<Mail>,
+    pub(crate) mail_sink: MessageSink<Mail>,
     started_at: Instant,
 }
 
@@ -131,7 +134,7 @@ impl<'n> Rack<'n> {
         let image = image::ensure(lab)?;
         let mut site: DocumentMut = std::fs::read_to_string(image.join("site.toml"))?.parse()?;
         site["role"]["founder"]["serial"] = value("LAB-0");
-        site["network"]["wan_address"] = value("192.168.56.101/24");
+        site["network"]["wan_address"] = value(format!("{WAN_ADDRESS}/24"));
         site["network"]["wan_gateway"] = value(UPSTREAM_ROUTER);
         site["notify"]["relay"] = value(MAIL_RELAY);
         postpone_backups(&mut site);
@@ -226,9 +229,8 @@ impl<'n> Rack<'n> {
         Ok(server)
     }
 
-    /// Adds a server with copies of the disks in this directory. The server gets the program of
-    /// `--unpacked`, and the stand-ins that lie beside that.
-    fn add_server_with_disks(
+    /// Adds a server with copies of the disks in this directory.
+    pub(crate) fn add_server_with_disks(
         &mut self,
         disks: &Path,
         platform: Platform,
@@ -242,7 +244,6 @@ impl<'n> Rack<'n> {
             let disk = std::fs::File::options().write(true).open(data_disk)?;
             disk.set_len(bytes)?;
         }
-        self.add_unpacked_programs(&server)?;
         for path in &self.marker_files {
             server.write_file(path, 0o644, "")?;
         }
@@ -280,25 +281,11 @@ impl<'n> Rack<'n> {
         let server = &self.servers[index];
         server.power_off()?;
         server.replace_disks(&self.image, disks)?;
-        self.add_unpacked_programs(server)?;
         for path in &self.marker_files {
             server.write_file(path, 0o644, "")?;
         }
         server.write_file("/etc/cias/site.toml", 0o600, self.site.to_string())?;
         server.power_on()
-    }
-
-    fn add_unpacked_programs(&self, server: &RackServer) -> Result<()> {
-        if let Some(program) = &self.lab.unpacked {
-            let read = |path: &Path| {
-                std::fs::read(path).with_context(|| format!("reading {}", path.display()))
-            };
-            server.write_file("/usr/sbin/cias-firstboot", 0o755, read(program)?)?;
-            if let Ok(standins) = read(&program.with_file_name("pve-standins")) {
-                server.write_file("/usr/bin/pve-standins", 0o755, standins)?;
-            }
-        }
-        Ok(())
     }
 
     /// Powers new servers on until there are so many, and waits until all are done. Each gets its
@@ -319,7 +306,8 @@ impl<'n> Rack<'n> {
         self.wait_until_done()
     }
 
-    fn wait_until_done(&self) -> Result<()> {
+    /// Waits until the servers that are on have run all their steps.
+    pub(crate) fn wait_until_done(&self) -> Result<()> {
         let moosefs_switch = self
             .site
             .get("moosefs")

@@ -6,16 +6,17 @@ mod boot_menu;
 mod builder_install;
 mod busy_disks;
 mod ceph;
-mod failover;
+mod cluster_forms;
 mod formation;
 mod founder_reinstalled;
 mod gateway;
 mod health;
-mod join;
+mod late_joiner;
 mod manual_setup;
 mod media;
 mod mini_pcs;
 mod mixed_nics;
+mod notification_checks;
 mod one_node;
 mod operations;
 mod package;
@@ -28,11 +29,10 @@ mod pxe;
 pub(crate) mod readme;
 mod readme_install;
 mod segment;
-mod services;
+mod service_checks;
 mod status_page;
 mod system_volume;
 mod tagged_lan;
-mod three_nodes;
 pub(crate) mod trial;
 mod two_networks;
 mod zfs;
@@ -48,9 +48,10 @@ pub fn all() -> impl Iterator<Item = &'static Scenario> {
         .chain(ceph::ALL);
     let in_qemu = QEMU_SCENARIOS.iter().chain(zfs::ALL);
     in_qemu.chain(in_containers).chain([
+        &cluster_forms::SCENARIO,
         &pve9_contract::SCENARIO,
         &founder_reinstalled::SCENARIO,
-        &readme::SCENARIO,
+        &manual_setup::SCENARIO,
         &readme_install::SCENARIO,
         &attacker::SCENARIO,
         &segment::TWO_SITES,
@@ -164,12 +165,6 @@ const NEMESIS_NETWORKS: Scenario = Scenario {
 /// The scenarios whose servers run in QEMU.
 pub(crate) const QEMU_SCENARIOS: &[Scenario] = &[
     Scenario {
-        name: "three-nodes",
-        description: "three servers powered on together become one cluster with all services, which outlives a Master whose machine hangs",
-        image: ImageVariant::Services,
-        run: three_nodes::three_nodes,
-    },
-    Scenario {
         name: "one-node",
         description: "installed unattended without video, DHCP or keyboard onto the second BIOS disk, which was used before, and provisioned (probes 12 to 15)",
         image: ImageVariant::Plain,
@@ -199,18 +194,6 @@ pub(crate) const QEMU_SCENARIOS: &[Scenario] = &[
         image: ImageVariant::Plain,
         run: power_cuts::install,
     },
-    Scenario {
-        name: "power-cut-identity",
-        description: "a node that loses power while it settles its name and network ends as if nothing had happened",
-        image: ImageVariant::Plain,
-        run: power_cuts::identity,
-    },
-    Scenario {
-        name: "power-cut-disks",
-        description: "the same while it formats its data disks",
-        image: ImageVariant::Plain,
-        run: power_cuts::disks,
-    },
     system_volume::ON_PVE3,
     Scenario {
         name: "busy-disks",
@@ -231,40 +214,16 @@ pub(crate) const QEMU_SCENARIOS: &[Scenario] = &[
         run: package::package,
     },
     Scenario {
-        name: "tool",
-        description: "cias-builder makes an image after each way to install it, in a freshly installed Debian, as an ordinary user",
-        image: ImageVariant::Services,
-        run: builder_install::tool,
-    },
-    Scenario {
         name: "not-founder",
         description: "a server that the site does not pin waits, says so, and boots to a login prompt",
         image: ImageVariant::Plain,
         run: one_node::not_founder,
     },
     Scenario {
-        name: "manual-setup",
-        description: "of two servers that a person installed by the stock label, `cias setup` makes the founder and a node that joins it",
-        image: ImageVariant::Plain,
-        run: manual_setup::manual_setup,
-    },
-    Scenario {
         name: "late-joiner",
-        description: "servers whose clocks stand in 2000 and days ahead get the time and an address, and join",
-        image: ImageVariant::Plain,
-        run: join::late_joiner,
-    },
-    Scenario {
-        name: "tagged-lan",
-        description: "two servers find each other in a tagged VLAN with jumbo frames, and give guests a second VLAN",
-        image: ImageVariant::Plain,
-        run: tagged_lan::tagged_lan,
-    },
-    Scenario {
-        name: "services-one-node",
-        description: "one founder alone has the addresses, keeps files in one copy, and serves",
+        description: "a server whose clock stands in 2000 joins a founder in a tagged VLAN with jumbo frames, gets the time, and uses a NAS that comes late",
         image: ImageVariant::Services,
-        run: services::one_node,
+        run: late_joiner::run,
     },
     Scenario {
         name: "vendor-label",
