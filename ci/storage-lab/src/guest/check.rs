@@ -53,7 +53,7 @@ impl Record {
     }
 }
 
-fn check_structure(host: &impl Host, image: &Path) -> Result<()> {
+pub(crate) fn check_structure(host: &impl Host, image: &Path) -> Result<()> {
     if format_of(image) == "raw" {
         return Ok(());
     }

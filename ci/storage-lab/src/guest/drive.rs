@@ -4,12 +4,17 @@ use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
-use std::process::Stdio;
+use std::process::{ExitStatus, Stdio};
+use std::sync::Arc;
+use std::thread::JoinHandle;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
 
 use crate::host::{Host, PATIENCE, output_of, wait_until};
+
+/// Proxmox VE's default cache mode.
+const NO_CACHE: &str = "--cache=none";
 
 const REQUEST_MAGIC: u32 = 0x2560_9513;
 
@@ -26,10 +31,14 @@ enum Request {
     WriteZeros = 6,
 }
 
-/// A guest's disk with Proxmox VE's default cache mode. QEMU ends when this is dropped.
+/// A guest's disk. QEMU ends when this is dropped.
 pub struct Drive {
     link: UnixStream,
+    reaper: Arc<Reaper>,
 }
+
+/// The thread that waits for the end of QEMU.
+type Reaper = JoinHandle<io::Result<ExitStatus>>;
 
 pub(super) fn format_of(image: &Path) -> &'static str {
     match image.extension() {
@@ -39,7 +48,7 @@ pub(super) fn format_of(image: &Path) -> &'static str {
 }
 
 /// The value for `--image-opts`. It takes no file locks, which would outlive a dead node.
-pub(super) fn image_options(image: &Path) -> String {
+pub(crate) fn image_options(image: &Path) -> String {
     format!(
         "driver={},file.locking=off,file.filename={}",
         format_of(image),
@@ -57,17 +66,33 @@ impl Drive {
     }
 
     pub fn open(host: &impl Host, image: &Path) -> Result<Self> {
-        Ok(Self::serve(host, &image_options(image), 1, &[])?.remove(0))
+        Self::open_with(host, image, &[NO_CACHE])
     }
 
     pub fn open_read_only(host: &impl Host, image: &Path) -> Result<Self> {
-        Ok(Self::serve(host, &image_options(image), 1, &["--read-only"])?.remove(0))
+        Self::open_with(host, image, &[NO_CACHE, "--read-only"])
+    }
+
+    /// `options` are those of `qemu-nbd`.
+    pub(crate) fn open_with(host: &impl Host, image: &Path, options: &[&str]) -> Result<Self> {
+        Ok(Self::serve(host, &image_options(image), 1, options)?.remove(0))
+    }
+
+    /// Waits for the end of QEMU, which still writes while it closes the image.
+    pub(crate) fn close(self) -> Result<()> {
+        drop(self.link);
+        wait_until("the end of qemu-nbd", || self.reaper.is_finished())
     }
 
     /// Connects `depth` times to one QEMU, so that as many requests can be under way. `image` is a
     /// value for `--image-opts`.
     pub fn open_queue(host: &impl Host, image: &str, depth: usize) -> Result<Vec<Self>> {
-        Self::serve(host, image, depth, &[&format!("--shared={depth}")])
+        Self::serve(
+            host,
+            image,
+            depth,
+            &[NO_CACHE, &format!("--shared={depth}")],
+        )
     }
 
     fn serve(host: &impl Host, image: &str, depth: usize, options: &[&str]) -> Result<Vec<Self>> {
@@ -77,7 +102,7 @@ impl Drive {
         let mut server = host
             .command("qemu-nbd")
             .args(options)
-            .args(["--cache=none", "--discard=unmap", "--socket"])
+            .args(["--discard=unmap", "--socket"])
             .arg(&socket)
             .args(["--image-opts", image])
             .stdin(Stdio::null())
@@ -86,7 +111,7 @@ impl Drive {
             .spawn()
             .context("starting qemu-nbd")?;
         // QEMU cannot end while its storage hangs, so only this thread waits for it.
-        let reaper = std::thread::spawn(move || server.wait());
+        let reaper = Arc::new(std::thread::spawn(move || server.wait()));
 
         let mut link = UnixStream::connect(&socket);
         wait_until("the socket of qemu-nbd", || {
@@ -96,15 +121,17 @@ impl Drive {
             link.is_ok() || reaper.is_finished()
         })?;
         let links = std::iter::once(link).chain((1..depth).map(|_| UnixStream::connect(&socket)));
-        let drives: io::Result<_> = links.map(|link| Self::shake_hands(link?)).collect();
+        let drives: io::Result<_> = links
+            .map(|link| Self::shake_hands(link?, Arc::clone(&reaper)))
+            .collect();
         drives.with_context(|| {
             let said = fs::read_to_string(&log).unwrap_or_default();
             format!("QEMU cannot open {image}: {}", said.trim())
         })
     }
 
-    fn shake_hands(link: UnixStream) -> io::Result<Self> {
-        let mut drive = Self { link };
+    fn shake_hands(link: UnixStream, reaper: Arc<Reaper>) -> io::Result<Self> {
+        let mut drive = Self { link, reaper };
         drive.set_patience(PATIENCE)?;
         drive.receive(GREETING_BYTES)?;
         drive.link.write_all(HANDSHAKE)?;

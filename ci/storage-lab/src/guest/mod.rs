@@ -17,7 +17,9 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 
 pub use self::check::check_copies;
+pub(crate) use self::check::check_structure;
 pub use self::drive::Drive;
+pub(crate) use self::drive::image_options;
 use self::history::{BLOCK_BYTES, History};
 pub use self::workload::{DISKS, Workload};
 use self::workload::{IMAGE_BYTES, Step};
