@@ -148,7 +148,7 @@ pub(crate) fn guest_boot_files(base: &BaseImage, init: &str) -> Result<PathBuf> 
         ImageVariant::Services.modules(),
     )?;
     let key = cache::key(&[base.iso.as_os_str().as_encoded_bytes(), init.as_bytes()]);
-    let directory = workspace.cache.join(format!("sibling-{key}"));
+    let directory = workspace.cache.join(format!("guest-boot-{key}"));
 
     make_atomically(&directory, |part| {
         write_file(

@@ -117,7 +117,6 @@ fn server_hardware(serial: &str, disks: Vec<VirtualDisk>) -> ServerHardware {
         nics: vec!["52:54:00:ca:00:01".into(), "52:54:00:ca:00:02".into()],
         has_video: true,
         has_link: true,
-        cpu_percent: None,
         clock: None,
         slow_motion: None,
         uses_kvm: false,

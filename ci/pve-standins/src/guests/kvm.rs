@@ -3,13 +3,11 @@
 //!
 //! With `-journal FILE` it appends numbered blocks to its disk, and records each in that file
 //! first. Two processes that run at once thus overwrite each other's blocks, and the journal shows
-//! it. With `-sibling ADDRESS:PORT` a real guest does the writing. With `-trace FILE` it writes to
-//! all its disks: see [`traced`]. With `-S` it does nothing until it gets the signal
-//! [`RESUME_SIGNAL`].
+//! it. With `-trace FILE` it writes to all its disks: see [`traced`]. With `-S` it does nothing until
+//! it gets the signal [`RESUME_SIGNAL`].
 
 mod disk;
 mod qmp;
-mod sibling;
 mod traced;
 
 use std::fs::File;
@@ -69,15 +67,6 @@ pub fn run(mut args: Args) -> Result<u8> {
             .to_string_lossy();
         let disks: Vec<String> = std::iter::from_fn(|| args.take_value("-drive")).collect();
         traced::run(&trace, &guest, &node, &disks)?;
-        return Ok(0);
-    }
-
-    if let Some(lab) = args.take_value("-sibling") {
-        let disk = File::options()
-            .read(true)
-            .write(true)
-            .open(args.take_value("-drive").context("-drive is missing")?)?;
-        sibling::serve_disk(&lab, &node, &disk)?;
         return Ok(0);
     }
 

@@ -7,17 +7,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use cias_builder::qemu::QemuProcess;
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
 use serde_json::json;
 
-use crate::backends::qemu::cpu_limit::CpuLimit;
 use crate::backends::qemu::hardware::{BootMedia, ServerHardware};
 use crate::net::LabNetwork;
 use crate::wait;
-
-/// Limit for saving or loading a state: five times the longest that either has taken.
-const STATE_TRANSFER_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// The login prompt of getty.
 const LOGIN_PROMPT: &str = "login: ";
@@ -37,8 +31,6 @@ pub(crate) enum BootSource<'a> {
     Media(BootMedia<'a>),
     /// From the network by the first NIC, before the disks, at each boot.
     Network,
-    /// From a file with its saved state; the server stays paused until [`QemuGuest::set_running`].
-    SavedState(&'a Path),
 }
 
 /// A running server. Dropping it kills QEMU, which is like a power cut.
@@ -47,9 +39,6 @@ pub(crate) struct QemuGuest<'n> {
     taps: Vec<String>,
     qemu: QemuProcess,
     name: String,
-    /// Dropped after QEMU is killed: a control group can only be removed once its process has
-    /// ended.
-    _cpu_limit: Option<CpuLimit>,
 }
 
 impl<'n> QemuGuest<'n> {
@@ -81,9 +70,6 @@ impl<'n> QemuGuest<'n> {
                 args.add_media(media);
                 args.end_at_reboot();
             }
-            BootSource::SavedState(state) => {
-                command.args(["-S", "-incoming", &format!("exec:cat {}", state.display())]);
-            }
         }
 
         for ((index, mac), tap) in machine.nics.iter().enumerate().zip(&taps) {
@@ -102,18 +88,12 @@ impl<'n> QemuGuest<'n> {
         }
 
         let qemu = QemuProcess::start(command.args(args.0), &directory.join(&machine.name))?;
-        let share = machine
-            .cpu_percent
-            .map(|percent| CpuLimit::apply(qemu.id(), percent))
-            .transpose()?;
-
         let name = machine.name.clone();
         let guest = Self {
             net,
             taps,
             qemu,
             name,
-            _cpu_limit: share,
         };
 
         if !machine.has_link {
@@ -218,17 +198,6 @@ impl<'n> QemuGuest<'n> {
         self.net.set_link(&self.taps[nic], up)
     }
 
-    /// Limits each disk to so many operations a second; 0 means no limit. Slow disks make short
-    /// stages long enough for a power cut to hit them.
-    pub(crate) fn throttle_disks(&self, count: usize, operations: u32) -> Result<()> {
-        for index in 0..count {
-            let limits = json!({"device": format!("d{index}"), "bps": 0, "bps_rd": 0, "bps_wr": 0,
-                "iops": operations, "iops_rd": 0, "iops_wr": 0});
-            self.qmp("block_set_io_throttle", &limits)?;
-        }
-        Ok(())
-    }
-
     /// Runs a QMP command.
     pub(crate) fn qmp(
         &self,
@@ -258,61 +227,9 @@ impl<'n> QemuGuest<'n> {
         Ok(lines.join("\n"))
     }
 
-    /// The server's name in files and messages.
-    pub(crate) fn name(&self) -> &str {
-        &self.name
-    }
-
     /// The tap devices of the server's NICs.
     pub(crate) fn ports(&self) -> impl Iterator<Item = &str> {
         self.taps.iter().map(String::as_str)
-    }
-
-    /// Resumes or pauses the server; the guest does not notice.
-    pub(crate) fn set_running(&self, on: bool) -> Result<()> {
-        self.qmp(if on { "cont" } else { "stop" }, &json!({}))?;
-        Ok(())
-    }
-
-    /// Freezes or thaws QEMU itself. Unlike in a pause, the server's clock runs on.
-    pub(crate) fn set_hung(&self, hangs: bool) -> Result<()> {
-        let signal = if hangs {
-            Signal::SIGSTOP
-        } else {
-            Signal::SIGCONT
-        };
-        Ok(kill(Pid::from_raw(self.qemu.id().try_into()?), signal)?)
-    }
-
-    /// Saves the state of a paused server to a file. The state only fits the disks as they are now,
-    /// so the server must not be resumed.
-    pub(crate) fn save(&mut self, state: &Path) -> Result<()> {
-        self.qmp(
-            "migrate-set-parameters",
-            &json!({"max-bandwidth": 10_000_000_000_u64}),
-        )?;
-        self.qmp(
-            "migrate",
-            &json!({"uri": format!("exec:cat > {}", state.display())}),
-        )?;
-        self.wait_until("saved state", STATE_TRANSFER_TIMEOUT, |guest| {
-            let found = guest.qmp("query-migrate", &json!({}))?;
-            match found["status"].as_str() {
-                Some("completed") => Ok(Some(())),
-                Some("failed" | "cancelled") => {
-                    bail!("{}: saving its state failed: {found}", guest.name)
-                }
-                _ => Ok(None),
-            }
-        })
-    }
-
-    /// Waits until QEMU has loaded the saved state that the server was started from.
-    pub(crate) fn wait_until_loaded(&mut self) -> Result<()> {
-        self.wait_until("state taken in", STATE_TRANSFER_TIMEOUT, |guest| {
-            let found = guest.qmp("query-status", &json!({}))?;
-            Ok((found["status"] != "inmigrate").then_some(()))
-        })
     }
 
     fn screenshot(&self) -> String {

@@ -78,8 +78,6 @@ pub(crate) struct ServerHardware {
     pub(crate) has_video: bool,
     /// Whether the NICs have cables.
     pub(crate) has_link: bool,
-    /// Limit on the processor time, in percent of one processor; `None` is no limit.
-    pub(crate) cpu_percent: Option<u8>,
     /// Where the clock starts, as `2000-01-01T00:00:00`; `None` is now.
     pub(crate) clock: Option<String>,
     /// How much slower than real time the clocks run, if they do.

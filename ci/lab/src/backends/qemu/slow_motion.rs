@@ -41,11 +41,6 @@ impl SlowMotion {
         }
     }
 
-    /// How much time has passed for the server within the `real` one.
-    pub(crate) fn to_server_time(self, real: Duration) -> Duration {
-        real.div_f64(self.second.as_secs_f64())
-    }
-
     /// The prefix of QEMU's command line.
     pub(crate) fn command_prefix(self) -> Result<[String; 3]> {
         if !Path::new(FAKETIME_LIBRARY).exists() {

@@ -84,7 +84,6 @@ fn boot(cluster: &mut CephCluster) -> Result<()> {
         nics: vec!["52:54:00:ca:00:01".into()],
         has_video: false,
         has_link: true,
-        cpu_percent: None,
         clock: None,
         slow_motion: None,
         uses_kvm: false,
