@@ -48,8 +48,8 @@ pub(super) const CORE: &[&str] = &[
     "documents",
 ];
 
-/// The subjects that run only before a release, or by name. Each compiles the programs again, or
-/// needs many minutes of emulation. All other jobs take turns after the core.
+/// The subjects that run only before a release, or by name. Each compiles the programs again,
+/// needs many minutes of emulation, or uses Debian's backports. All other jobs take turns after the core.
 pub(super) const RELEASE_JOBS: &[&str] = &[
     "alerts-mixed",
     "ceph-life",
@@ -58,6 +58,7 @@ pub(super) const RELEASE_JOBS: &[&str] = &[
     "gateway",
     "gateway-crash",
     "gateway-on-iso",
+    "iotests",
     "late-joiner",
     "medium-left-in",
     "mixed-nics",
@@ -173,14 +174,20 @@ fn check_jobs() -> Vec<CiJob> {
     // `ci/check-release` simulates more runs, with the optimised program.
     let masters = "target/bin/cias-firstboot simulate guard --runs 100";
     let documents = format!("{IGNORED_TESTS} documents:: --nocapture");
-    let sweeps = "target/bin/cias-builder packages storage --out target/storage \
-        && CIAS_SWEEP=all ci/cargo-tests slow";
+    let with_packages = |command| {
+        format!("target/bin/cias-builder packages storage --out target/storage && {command}")
+    };
+    let sweeps = with_packages("CIAS_SWEEP=all ci/cargo-tests slow");
+    let storage_soak = with_packages("ci/in-memory target/bin/storage-lab soak 50 1");
+    let iotests = with_packages("ci/storage-lab/iotests");
     let demo = CiJob::new("demo", WholeMachine, "ci/demo");
     vec![
         CiJob::new("simulated-masters", OneProcessor, masters),
         CiJob::new("models", OneProcessor, "ci/model/check"),
         CiJob::new("documents", OneProcessor, &documents),
-        CiJob::new("sweeps", WholeMachine, sweeps),
+        CiJob::new("sweeps", WholeMachine, &sweeps),
+        CiJob::new("storage-soak", Soak, &storage_soak),
+        CiJob::new("iotests", Soak, &iotests),
         CiJob::new("released", WholeMachine, "ci/check-release"),
         on_pve9(&demo),
         demo,
