@@ -167,3 +167,19 @@ fn a_late_truncate_does_not_undo_a_flushed_write() -> Result<()> {
     assert!(current.is_served());
     Ok(())
 }
+
+#[test]
+fn the_end_of_a_write_does_not_undo_another_nodes_truncate() -> Result<()> {
+    let Some(cluster) = start(1)? else {
+        return Ok(());
+    };
+    let (client, server) = (cluster.node(0), cluster.node(1));
+    shell(server, "truncate -s 128M file")?;
+    HeldWrite::capture(client, &write("file", "one"), || {
+        shell(server, "truncate -s 64M file").map(drop)
+    })?;
+
+    let length = shell(server, "stat --cached=never --printf %s file")?;
+    assert_eq!(length.parse::<u64>()?, 64 << 20);
+    Ok(())
+}

@@ -141,3 +141,40 @@ fn a_chunk_that_another_node_has_cut_off_is_not_read_again() -> Result<()> {
         wait_until("the hole", || matches!(read_byte(&file, 0), Ok(Some(0))))
     })
 }
+
+#[test]
+fn a_reader_sees_that_another_node_has_emptied_the_file_by_opening_it() -> Result<()> {
+    with_cluster("mfscachemode=DIRECT", |cluster| {
+        let (writer, reader) = (cluster.node(0), cluster.node(1));
+        create(writer, "disk", OFlag::empty())?;
+        let file = File::open(reader.mount().join("disk"))?;
+        assert_eq!(read_byte(&file, 0)?, Some(1));
+
+        File::create(writer.mount().join("disk"))?;
+        // The notice of the new length arrives before this answer.
+        statvfs(&reader.mount())?;
+        assert_eq!(read_byte(&file, 0)?, None);
+        Ok(())
+    })
+}
+
+#[test]
+fn a_close_on_another_node_does_not_shorten_the_file() -> Result<()> {
+    // With this time, a close reports the length that its mount knows, instead of flushing.
+    with_cluster("mfscachemode=DIRECT,mfsfsyncmintime=600", |cluster| {
+        let (other, node) = (cluster.node(0), cluster.node(1));
+        let outdated = create(other, "disk", OFlag::empty())?;
+        outdated.sync_all()?;
+        let path = node.mount().join("disk");
+        let file = File::options().read(true).write(true).open(path)?;
+        write_page(&file, 1, 2)?;
+        file.sync_all()?;
+        assert_eq!(read_byte(&file, PAGE_BYTES)?, Some(2));
+
+        drop(outdated);
+        // The notice of the close arrives before this answer.
+        statvfs(&node.mount())?;
+        assert_eq!(read_byte(&file, PAGE_BYTES)?, Some(2));
+        Ok(())
+    })
+}
