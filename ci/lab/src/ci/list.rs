@@ -86,7 +86,7 @@ fn scenario_cost(name: &str) -> (JobSize, u32) {
         "ceph-life" => (OneProcessor, 1200),
         "ceph-volume" => (WholeMachine, 900),
         "zfs-data-pool" | "zfs-mirror-bios" | "zfs-mirror-uefi" => (OneProcessor, 2400),
-        "try" | "pve9-try" => (OneProcessor, 500),
+        "try" | "pve9-try" => (OneProcessor, 700),
         "gateway-crash" => (WholeMachine, 300),
         "manual-setup" | "tool" => (WholeMachine, 640),
         "gateway" | "late-joiner" => (WholeMachine, 520),
