@@ -136,7 +136,7 @@ fn assert_setup_resumes(by_hand: fn(&str) -> Node) {
         );
     }
     assert!(
-        matches!(cuts_after_beginning[..], [first, .., last] if last - first >= 60),
+        matches!(cuts_after_beginning[..], [earliest, .., latest] if latest - earliest >= 60),
         "after the beginning, the power went only at {cuts_after_beginning:?}"
     );
 }

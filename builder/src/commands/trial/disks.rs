@@ -150,12 +150,12 @@ pub(super) fn plan_disks(site: &Site, filter: &DiskFilter, number: usize) -> Res
     let taken: Vec<_> = disks.iter().map(|it| (it.bus, it.position)).collect();
     for (bus, position) in taken {
         for earlier in 0..position {
-            let filler = DiskPlan::new(
+            let spacer = DiskPlan::new(
                 DiskRole::Filler,
                 FILLER_BYTES,
                 format!("FILLER{}", disks.len()),
             );
-            disks.extend(filler.placed(&device_path(bus, earlier), &disks));
+            disks.extend(spacer.placed(&device_path(bus, earlier), &disks));
         }
     }
 
@@ -182,15 +182,19 @@ pub(super) fn plan_disks(site: &Site, filter: &DiskFilter, number: usize) -> Res
 }
 
 fn system_disk_bytes(site: &Site, filter: &DiskFilter) -> u64 {
-    let size = |name| site.install.size_gib(name).unwrap_or(0);
-    let reserved = size("swapsize") + size("minfree") + site.disks.system_volume_gib.unwrap_or(0);
+    let configured_gib = |name| site.install.size_gib(name).unwrap_or(0);
+    let reserved = configured_gib("swapsize")
+        + configured_gib("minfree")
+        + site.disks.system_volume_gib.unwrap_or(0);
     let gib = if reserved > 0 || needs_full_size_master(site) {
         // Swap may take half of a disk, and the root volume grows with it.
         LARGE_DISK_GIB + 2 * reserved
     } else {
         DISK_GIB
     };
-    let gib = gib.max(size("hdsize")).max(filter.min_gib.unwrap_or(0));
+    let gib = gib
+        .max(configured_gib("hdsize"))
+        .max(filter.min_gib.unwrap_or(0));
     u64::from(gib.min(filter.max_gib.unwrap_or(u32::MAX))) << 30
 }
 

@@ -8,9 +8,6 @@ use cias_builder::qemu::QemuArgs;
 use crate::backends::qemu::modern_board::ModernBoard;
 use crate::backends::qemu::slow_motion::SlowMotion;
 
-/// File extension of overlay images.
-pub(crate) const OVERLAY_FORMAT: &str = "qcow2";
-
 /// A disk of a server.
 #[derive(Clone, Debug)]
 pub(crate) struct VirtualDisk {
@@ -39,19 +36,10 @@ impl VirtualDisk {
     /// The value of `-drive`, without the id.
     fn drive_option(&self) -> String {
         let image = self.image.display();
-        let format = if self
-            .image
-            .extension()
-            .is_some_and(|end| end == OVERLAY_FORMAT)
-        {
-            OVERLAY_FORMAT
-        } else {
-            "raw"
-        };
         match self.fault {
             // With `cache=unsafe`, flushed data still reaches the host's cache, which outlives
             // QEMU.
-            DiskFault::None => format!("format={format},cache=unsafe,file={image}"),
+            DiskFault::None => format!("format=raw,cache=unsafe,file={image}"),
             DiskFault::ReadOnly => format!("format=raw,readonly=on,file={image}"),
             DiskFault::Unreadable => format!(
                 "driver=raw,file.driver=blkdebug,file.image.driver=file,file.image.filename={image},\
@@ -126,26 +114,5 @@ impl ServerHardware {
             }
         }
         args
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_overlay_is_recognized_by_its_extension() {
-        let disk = |image: &str| VirtualDisk {
-            image: image.into(),
-            serial: "S".into(),
-            is_bootable: true,
-            fault: DiskFault::None,
-        };
-        assert!(
-            disk("/a/x.qcow2")
-                .drive_option()
-                .starts_with("format=qcow2,")
-        );
-        assert!(disk("/a/x.raw").drive_option().starts_with("format=raw,"));
     }
 }

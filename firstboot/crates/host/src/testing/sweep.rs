@@ -35,7 +35,7 @@ mod tests {
             .flat_map(|number| share_of(0..30, &number.to_string()))
             .collect();
         tried.sort_unstable();
-        assert_eq!(tried, Vec::from_iter(0..30));
+        assert_eq!(tried, (0..30).collect::<Vec<_>>());
         assert_eq!(share_of(0..30, "all"), tried);
     }
 
