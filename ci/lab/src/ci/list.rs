@@ -25,6 +25,7 @@ pub(super) const CORE: &[&str] = &[
     "two-networks",
     "repair",
     "soak-killed",
+    "demo@9", // the README, and `cias-builder try` installs a server
     "recover-one@9",
     "prediction@9",
     "failing-disk",
@@ -54,7 +55,6 @@ pub(super) const RELEASE_JOBS: &[&str] = &[
     "alerts-mixed",
     "ceph-life",
     "ceph-volume",
-    "demo",
     "gateway",
     "gateway-crash",
     "gateway-on-iso",
@@ -65,9 +65,11 @@ pub(super) const RELEASE_JOBS: &[&str] = &[
     "power-cut-install",
     "pve9-pxe",
     "pve9-system-volume",
+    "pve9-try",
     "pxe",
     "readme-install",
     "system-volume",
+    "try",
     "upgrade-first",
     "upgrade-second",
     "upgrade-third",
@@ -108,8 +110,30 @@ fn on_pve9(original: &CiJob) -> CiJob {
     }
 }
 
+/// An emulated node with all services has no time to spare for an unoptimised program, and
+/// `readme-install` compares its builder with the released one.
+fn needs_released_programs(name: &str) -> bool {
+    let prefixes = [
+        "ceph-volume",
+        "gateway",
+        "pve9-",
+        "readme-",
+        "system-volume",
+        "try",
+        "zfs-",
+    ];
+    let exceptions = ["gateway-moves", "pve9-contract", "pve9-media"];
+    prefixes.iter().any(|prefix| name.starts_with(prefix)) && !exceptions.contains(&name)
+}
+
 fn scenario_job(name: &str) -> CiJob {
-    let test = lab_command(&format!("test {name}"));
+    let mut test = lab_command(&format!("test {name}"));
+    if needs_released_programs(name) {
+        test = format!(
+            "ci/build released && {test} --builder target/released/cias-builder \
+             --firstboot target/released/cias-firstboot"
+        );
+    }
     let command = match name {
         "upgrade" | "upgrade-alone" => format!("ci/earlier && {test}"),
         "upgrade-first" => format!("ci/earlier ca2d6a9 target/lab/first-release && {test}"),
@@ -180,7 +204,7 @@ fn check_jobs() -> Vec<CiJob> {
     let sweeps = with_packages("CIAS_SWEEP=all ci/cargo-tests slow");
     let storage_soak = with_packages("ci/in-memory target/bin/storage-lab soak 50 1");
     let iotests = with_packages("ci/storage-lab/iotests");
-    let demo = CiJob::new("demo", WholeMachine, "ci/demo");
+    let demo = CiJob::new("demo", OneProcessor, "ci/demo");
     vec![
         CiJob::new("simulated-masters", OneProcessor, masters),
         CiJob::new("models", OneProcessor, "ci/model/check"),

@@ -119,7 +119,8 @@ pub fn run(options: &CiOptions, work: &Path) -> Result<()> {
             let job = waiting.remove(index);
             let seconds = start.elapsed().as_secs();
             eprintln!("lab: {} begins at {seconds} s", job.name);
-            let limit = TimeLimit::new(job.expected_duration(&history, slowdown), left, slowdown);
+            let expected = job.expected_duration(&history, slowdown);
+            let limit = TimeLimit::new(&job.name, expected, left, slowdown);
             running.push(JobProcess::start(job, &directory, slowdown, limit)?);
         } else if running.is_empty() {
             break;

@@ -8,14 +8,18 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result};
 
 use super::job::{CiJob, JobSize};
+use super::list::CORE;
 use super::results::{JobOutcome, JobResult};
 use super::revision::Revision;
 use crate::backends::cgroup::ControlGroup;
 
-/// How long a quick machine may need to fill a job's caches, such as ZFS's kernel module.
-const CACHE_FILL_TIME: Duration = Duration::from_mins(10);
+/// How long a quick machine may need to fill a job's caches, such as a saved cluster.
+const CACHE_FILL_TIME: Duration = Duration::from_mins(5);
 
-/// A job counts as hung if it takes this many times longer than expected, plus [`CACHE_FILL_TIME`].
+/// Outside the core, a job may first have to compile the released programs and ZFS's kernel module.
+const COMPILE_TIME: Duration = Duration::from_mins(20);
+
+/// A job counts as hung if it takes this many times longer than expected, plus the times above.
 const HANG_FACTOR: u32 = 3;
 
 /// Exit code of `timeout` for a command whose time was over.
@@ -35,9 +39,14 @@ pub(super) struct TimeLimit {
 }
 
 impl TimeLimit {
-    /// The limit of a job of the `expected` duration, with so much of the budget `left`.
-    pub(super) fn new(expected: Duration, left: Duration, slowdown: f64) -> Self {
-        let until_hung = expected * HANG_FACTOR + CACHE_FILL_TIME.mul_f64(slowdown);
+    /// The limit of the job `name` of the `expected` duration, with so much of the budget `left`.
+    pub(super) fn new(name: &str, expected: Duration, left: Duration, slowdown: f64) -> Self {
+        let mut preparation = CACHE_FILL_TIME;
+        if !CORE.contains(&name) {
+            preparation += COMPILE_TIME;
+        }
+
+        let until_hung = expected * HANG_FACTOR + preparation.mul_f64(slowdown);
         let (duration, outcome) = if until_hung <= left {
             (until_hung, JobOutcome::Hung)
         } else {
@@ -163,10 +172,14 @@ mod tests {
 
     #[test]
     fn only_the_end_of_the_budget_excuses_a_job() {
-        for (left, limit, outcome) in [(2, 2, JobOutcome::OutOfTime), (30, 13, JobOutcome::Hung)] {
+        for (name, left, limit, outcome) in [
+            (CORE[0], 2, 2, JobOutcome::OutOfTime),
+            (CORE[0], 30, 8, JobOutcome::Hung),
+            ("other", 30, 28, JobOutcome::Hung),
+        ] {
             let duration = Duration::from_mins(limit);
             assert_eq!(
-                TimeLimit::new(Duration::from_mins(1), Duration::from_mins(left), 1.0),
+                TimeLimit::new(name, Duration::from_mins(1), Duration::from_mins(left), 1.0),
                 TimeLimit { duration, outcome }
             );
         }
