@@ -423,7 +423,7 @@ fn the_verdict_is_ok_only_if_nothing_is_wrong_or_unknown() {
 
 #[test]
 fn a_master_is_not_shown_beside_an_older_result_that_misses_it() {
-    let tree = cias_host::testing::Tree::from_text("/run/cias/other = x\n");
+    let tree = cias_host::testing::Tree::from_text("/run/cias/status-page/other = x\n");
     let missing = Problem::of_kind(FindingKind::NoMaster, "no-master", "no Master is heard");
     let health = HealthReading {
         results: vec![ProbeResult {

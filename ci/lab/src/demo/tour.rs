@@ -19,7 +19,7 @@ const SHOW_STATUS: &str = "cias status && df -h /mnt/mfs";
 
 /// Fails until a new Master's health checks have caught up with the takeover.
 const HAS_SETTLED: &str = "status=$(cias status); echo \"$status\"; \
-    [[ $status = WARNING* && $status = *'ok on this node: writes'* && $status != *'not run yet'* ]]";
+    [[ $status != *'no Master'* && $status = *'ok on this node: writes'* && $status != *'not run yet'* ]]";
 
 /// Runs the tour, and prints what a user would see.
 pub fn run_tour(lab: &Lab) -> Result<()> {
