@@ -17,9 +17,11 @@ const NAME: &str = "demo";
 /// What an administrator looks at.
 const SHOW_STATUS: &str = "cias status && df -h /mnt/mfs";
 
-/// Fails until a new Master's health checks have caught up with the takeover.
+/// Fails until a new Master's health checks have caught up with the takeover. Only a Master checks
+/// the votes, so that line tells its results from those of before.
 const HAS_SETTLED: &str = "status=$(cias status); echo \"$status\"; \
-    [[ $status != *'no Master'* && $status = *'ok on this node: writes'* && $status != *'not run yet'* ]]";
+    [[ $status = *'health: if the Master fails now'* && $status != *'no Master'* && \
+    $status = *'ok on this node: writes'* && $status != *'not run yet'* ]]";
 
 /// Runs the tour, and prints what a user would see.
 pub fn run_tour(lab: &Lab) -> Result<()> {
