@@ -119,7 +119,6 @@ fn server_hardware(serial: &str, disks: Vec<VirtualDisk>) -> ServerHardware {
         has_link: true,
         clock: None,
         slow_motion: None,
-        uses_kvm: false,
         modern_board: None,
     }
 }

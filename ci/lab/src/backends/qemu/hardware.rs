@@ -70,9 +70,6 @@ pub(crate) struct ServerHardware {
     pub(crate) clock: Option<String>,
     /// How much slower than real time the clocks run, if they do.
     pub(crate) slow_motion: Option<SlowMotion>,
-    /// Whether the server runs on the host's processor. Scenarios never do, so that they behave
-    /// alike everywhere.
-    pub(crate) uses_kvm: bool,
     /// `None` is a server of 2014, with BIOS and virtio disks.
     pub(crate) modern_board: Option<ModernBoard>,
 }
@@ -80,7 +77,8 @@ pub(crate) struct ServerHardware {
 impl ServerHardware {
     /// QEMU's options, except for sockets, files and NICs, which differ from run to run.
     pub(crate) fn qemu_args(&self) -> QemuArgs {
-        let mut args = QemuArgs::server(&self.serial, self.memory_mib, self.uses_kvm);
+        // Scenarios never use KVM, so that they behave alike everywhere.
+        let mut args = QemuArgs::server(&self.serial, self.memory_mib, false);
         match &self.modern_board {
             Some(board) => board.add_to(&mut args),
             None => args.add("-M", "pc"),

@@ -86,7 +86,6 @@ fn boot(cluster: &mut CephCluster) -> Result<()> {
         has_link: true,
         clock: None,
         slow_motion: None,
-        uses_kvm: false,
         modern_board: Some(board.with_kernel_from(&directory)),
     };
     let rack = &cluster.rack;
