@@ -131,7 +131,7 @@ fn build_node_program(out_dir: &Path) -> Result<PathBuf, String> {
     let target_dir = out_dir.join("node");
 
     let mut cargo = Command::new(cargo_var("CARGO")?);
-    // The node program must be the released one, whatever profile the builder gets.
+    // The node program gets the profile of Cargo.toml, whatever the environment gives the builder.
     for (name, _) in env::vars_os() {
         if name.to_string_lossy().starts_with("CARGO_PROFILE_") {
             cargo.env_remove(name);

@@ -47,9 +47,10 @@ jobs:
         with:
           run: |
             ci/build
+            ci/build released
             ci/earlier
             target/bin/cias-builder packages storage --out target/storage
-            tar -cf programs.tar target/{bin,lab/earlier,storage,cache/cias-builder}
+            tar -cf programs.tar target/{bin,released,lab/earlier,storage,cache/cias-builder}
       - uses: actions/upload-artifact@v4
         with:
           name: programs
@@ -68,6 +69,7 @@ jobs:
         include:
           - scenario: one-node
           - scenario: pve9-install
+            programs: --builder target/released/cias-builder --firstboot target/released/cias-firstboot
     steps:
       - uses: actions/checkout@v5
       - uses: actions/download-artifact@v5
@@ -77,7 +79,7 @@ jobs:
         with:
           run: |
             tar -xf programs.tar
-            ci/in-memory target/bin/lab test ${{ matrix.scenario }} ${{ matrix.platform == '9' && '--pve9' || '' }} --slower 3
+            ci/in-memory target/bin/lab test ${{ matrix.scenario }} ${{ matrix.platform == '9' && '--pve9' || '' }} ${{ matrix.programs }} --slower 3
 
   release:
     if: github.ref_type == 'tag'

@@ -8,6 +8,8 @@ use crate::{scenarios, soak};
 /// The jobs of every run: one or more for each feature. They start in this order, which has the
 /// long ones early and keeps Ceph apart from emulated servers. `ci/test` has run `master-dies@9`.
 pub(super) const CORE: &[&str] = &[
+    "package",
+    "documents",
     "ceph-repairs",
     "master-dies",
     "cluster-forms@9",
@@ -25,7 +27,7 @@ pub(super) const CORE: &[&str] = &[
     "two-networks",
     "repair",
     "soak-killed",
-    "demo@9", // the README, and `cias-builder try` installs a server
+    "tour@9", // the demo: the README, and `cias-builder try` installs a server
     "recover-one@9",
     "prediction@9",
     "failing-disk",
@@ -45,16 +47,15 @@ pub(super) const CORE: &[&str] = &[
     "declared-storage@9",
     "models",
     "simulated-masters",
-    "package",
-    "documents",
 ];
 
 /// The subjects that run only before a release, or by name. Each compiles the programs again,
-/// needs many minutes of emulation, or uses Debian's backports. All other jobs take turns after the core.
+/// needs many minutes of emulation or an idle machine, or uses Debian's backports. All other jobs take turns after the core.
 pub(super) const RELEASE_JOBS: &[&str] = &[
     "alerts-mixed",
     "ceph-life",
     "ceph-volume",
+    "demo",
     "gateway",
     "gateway-crash",
     "gateway-on-iso",
@@ -68,6 +69,7 @@ pub(super) const RELEASE_JOBS: &[&str] = &[
     "pve9-try",
     "pxe",
     "readme-install",
+    "soak-nodes",
     "system-volume",
     "try",
     "upgrade-first",
@@ -130,7 +132,7 @@ fn scenario_job(name: &str) -> CiJob {
     let mut test = lab_command(&format!("test {name}"));
     if needs_released_programs(name) {
         test = format!(
-            "ci/build released && {test} --builder target/released/cias-builder \
+            "CARGO_BUILD_JOBS=1 ci/build released && {test} --builder target/released/cias-builder \
              --firstboot target/released/cias-firstboot"
         );
     }
@@ -204,7 +206,14 @@ fn check_jobs() -> Vec<CiJob> {
     let sweeps = with_packages("CIAS_SWEEP=all ci/cargo-tests slow");
     let storage_soak = with_packages("ci/in-memory target/bin/storage-lab soak 50 1");
     let iotests = with_packages("ci/storage-lab/iotests");
-    let demo = CiJob::new("demo", OneProcessor, "ci/demo");
+    let tour = "ci/in-memory \"$LAB\" run --pve9";
+    let demo = CiJob::new("demo", WholeMachine, "ci/demo");
+    // These rounds limit the writers' pauses, which other jobs would lengthen.
+    let timed = CiJob::new(
+        "soak-nodes",
+        WholeMachine,
+        "ci/soak --timed --slower $SLOWER",
+    );
     vec![
         CiJob::new("simulated-masters", OneProcessor, masters),
         CiJob::new("models", OneProcessor, "ci/model/check"),
@@ -213,6 +222,9 @@ fn check_jobs() -> Vec<CiJob> {
         CiJob::new("storage-soak", Soak, &storage_soak),
         CiJob::new("iotests", Soak, &iotests),
         CiJob::new("released", WholeMachine, "ci/check-release"),
+        CiJob::new("tour@9", OneProcessor, tour),
+        on_pve9(&timed),
+        timed,
         on_pve9(&demo),
         demo,
     ]

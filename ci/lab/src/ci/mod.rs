@@ -26,6 +26,9 @@ use crate::phases::PhaseTimes;
 /// How long an installation takes on a quick machine whose other processor is busy.
 const REFERENCE_INSTALL_TIME: Duration = Duration::from_mins(2);
 
+/// How long a slow machine needs for that installation and its images.
+const SLOWEST_MEASUREMENT: Duration = Duration::from_mins(12);
+
 /// The slowdown of a slow machine. A few named jobs assume it, because measuring takes minutes.
 const ASSUMED_SLOWDOWN: f64 = 3.0;
 
@@ -81,8 +84,7 @@ pub fn run(options: &CiOptions, work: &Path) -> Result<()> {
     let slowdown = match options.slower {
         Some(given) => given,
         None if !options.jobs.is_empty() => ASSUMED_SLOWDOWN,
-        // The measurement alone could use the budget up.
-        None if budget < REFERENCE_INSTALL_TIME.mul_f64(ASSUMED_SLOWDOWN) => {
+        None if budget < SLOWEST_MEASUREMENT => {
             return conclude(results, &waiting);
         }
         None => prepare_and_measure()?,
