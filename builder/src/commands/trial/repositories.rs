@@ -10,11 +10,10 @@ use rustix::net::{Shutdown, shutdown};
 use crate::io::host_tools::CURL;
 use crate::io::output;
 
-pub(super) const REPOSITORY_HOSTS: [&str; 3] = [
-    "download.proxmox.com",
-    "deb.debian.org",
-    "security.debian.org",
-];
+const PROXMOX_HOST: &str = "download.proxmox.com";
+
+/// Debian has mirrors under many names, such as one for each country.
+const DEBIAN_DOMAIN: &str = ".debian.org";
 
 const MAX_REQUEST_BYTES: u64 = 16 << 10;
 
@@ -55,8 +54,19 @@ fn repository_url(request: &[u8]) -> Option<String> {
         .headers
         .iter()
         .find(|it| it.name.eq_ignore_ascii_case("host"))?;
-    let host = REPOSITORY_HOSTS
-        .iter()
-        .find(|it| it.as_bytes() == asked.value)?;
-    (head.method == Some("GET")).then(|| format!("http://{host}{path}"))
+    let host = str::from_utf8(asked.value).ok()?;
+
+    // Debian's domain has other services too, but apt reads only these two directories.
+    let is_in_archive = path.contains("/dists/") || path.contains("/pool/");
+    let is_plain_file = !path.contains(['?', '#']) && !path.contains("/..");
+    let is_download = head.method == Some("GET") && is_in_archive && is_plain_file;
+    (is_download && is_repository_host(host)).then(|| format!("http://{host}{path}"))
+}
+
+pub(super) fn is_repository_host(host: &str) -> bool {
+    // In a URL, a character such as `/` would end the host before Debian's domain.
+    let is_plain_name = host
+        .bytes()
+        .all(|byte| byte.is_ascii_alphanumeric() || b".-".contains(&byte));
+    host == PROXMOX_HOST || (is_plain_name && host.ends_with(DEBIAN_DOMAIN))
 }

@@ -5,7 +5,7 @@
 
 use std::net::Ipv4Addr;
 
-use super::repositories::REPOSITORY_HOSTS;
+use super::repositories::is_repository_host;
 
 pub(super) const ETHERNET_HEADER_BYTES: usize = 14;
 const ARP: &[u8] = &[8, 6];
@@ -123,7 +123,7 @@ impl FakeRouter {
         }
         let question = query.get(12..end + 5)?;
 
-        let is_repository = REPOSITORY_HOSTS.contains(&labels.join(".").as_str());
+        let is_repository = is_repository_host(&labels.join("."));
         let (code, record) = match self.relay.filter(|_| is_repository) {
             None => (DNS_SERVER_FAILURE, Vec::new()),
             Some(relay) if question.ends_with(DNS_ADDRESS) => {

@@ -193,7 +193,7 @@ fn servers_hear_each_other_and_a_router_and_reach_nothing_else() {
         nic.receive_ip(),
         Some((2, vec![0, 0, 0xff, 0xfe, 0, 0, 0, 1]))
     );
-    assert_eq!(nic.resolve("deb.debian.org"), None);
+    assert_eq!(nic.resolve("ftp.de.debian.org"), None);
     assert_workstation_is_unreachable(&nic);
 }
 
@@ -224,13 +224,21 @@ fn the_option_opens_downloads_from_the_repositories_and_nothing_else() {
     for (client, request, host, wanted) in [
         (
             21,
-            "GET /a[1-2]",
-            "deb.debian.org",
-            "GET http://deb.debian.org/a[1-2] ",
+            "GET /pool/a[1-2]",
+            "ftp.de.debian.org",
+            "GET http://ftp.de.debian.org/pool/a[1-2] ",
         ),
-        (22, "POST /a", "deb.debian.org", "403"),
-        (23, "GET /a", "hook.example.com", "403"),
-        (24, "GET http://hook.example.com/", "deb.debian.org", "403"),
+        (22, "POST /pool/a", "ftp.de.debian.org", "403"),
+        (23, "GET /pool/a", "hook.example.com", "403"),
+        (
+            24,
+            "GET http://hook.example.com/pool/a",
+            "ftp.de.debian.org",
+            "403",
+        ),
+        (25, "GET /pool/a", "hook.example.com/.debian.org", "403"),
+        (26, "GET /a?/pool/", "ftp.de.debian.org", "403"),
+        (27, "GET /a", "ftp.de.debian.org", "403"),
     ] {
         nic.claim(client);
         let mut segment = nic.connect(RELAY, 80);
