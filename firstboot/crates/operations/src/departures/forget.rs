@@ -393,14 +393,14 @@ fn clean_up_after(
     }
 
     if local_node.storage().has_moosefs() {
-        follow_ups.extend(forget_chunkserver(local_node, entry)?);
+        follow_ups.extend(forget_storage(local_node, entry)?);
     }
     Ok(follow_ups)
 }
 
-/// A removed node that was only cut off connects its chunkserver once more, before it learns of its
-/// removal. `MooseFS` would then expect that chunkserver back for a week.
-pub(crate) fn forget_returned_chunkservers(local_node: &LocalNode) -> Result<()> {
+/// A removed node that was only cut off connects its chunkserver and its mount once more, before it
+/// learns of its removal. `MooseFS` would then expect that chunkserver back for a week.
+pub(crate) fn forget_returned_storage(local_node: &LocalNode) -> Result<()> {
     let ledger = ledger_store::read(local_node.root)?;
     let has_removed_nodes = ledger
         .entries()
@@ -417,11 +417,12 @@ pub(crate) fn forget_returned_chunkservers(local_node: &LocalNode) -> Result<()>
             server.remove_chunkserver(address)?;
         }
     }
-    Ok(())
+    server.end_sessions(|address| ledger.is_retired(address))
 }
 
-/// Has `MooseFS` forget the node's chunkserver, and returns what the administrator has to see to.
-fn forget_chunkserver(local_node: &LocalNode, entry: &LedgerEntry) -> Result<Vec<String>> {
+/// Has `MooseFS` forget the node's chunkserver and mounts, and returns what the administrator has to
+/// see to.
+fn forget_storage(local_node: &LocalNode, entry: &LedgerEntry) -> Result<Vec<String>> {
     let name = &entry.identity.name;
     let mut follow_ups = Vec::new();
     let server = MetadataClient::at_vip(local_node.root, &local_node.site)?;
@@ -439,6 +440,11 @@ fn forget_chunkserver(local_node: &LocalNode, entry: &LedgerEntry) -> Result<Vec
         follow_ups.push(format!(
             "MooseFS still lists the chunkserver of {name}: `cias watch nodes` on the Master tries again"
         ));
+    }
+
+    // The node watcher tries again.
+    if let Err(error) = server.end_sessions(|mount| mount == address) {
+        log::debug!("cannot end the sessions of {name}: {error:#}");
     }
 
     match server.chunk_matrix(true).map(|matrix| matrix.missing()) {

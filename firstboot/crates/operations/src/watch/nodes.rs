@@ -59,8 +59,8 @@ pub(super) fn check(pass: &WatchPass) -> Result<OperationReport> {
     }
     if pass.may_act {
         done.append(forget::finish_interrupted_removals(local_node)?);
-        if let Err(error) = forget::forget_returned_chunkservers(local_node) {
-            log::debug!("watch nodes: cannot look for chunkservers of removed nodes: {error:#}");
+        if let Err(error) = forget::forget_returned_storage(local_node) {
+            log::debug!("watch nodes: cannot look for the storage of removed nodes: {error:#}");
         }
     }
 

@@ -29,8 +29,8 @@ const DRAINING_CHUNKS: std::ops::Range<usize> = 36..40;
 
 /// A client for the metadata server's statistics.
 pub struct MetadataClient {
-    address: SocketAddrV4,
-    dialect: &'static Dialect,
+    pub(super) address: SocketAddrV4,
+    pub(super) dialect: &'static Dialect,
 }
 
 /// The disk usage of a chunkserver. Sizes are in bytes.

@@ -54,6 +54,8 @@ pub struct Dialect {
     pub needs_storage_classes: bool,
     /// Whether all chunk tables must be requested at once. Asked for one, version 4 returns zeros.
     pub needs_all_chunk_tables: bool,
+    /// Whether the metadata server can list the mounts' sessions without their statistics.
+    pub has_short_session_list: bool,
     /// Whether `mfsmount` passes the option `direct_enable` to the kernel. Only the shipped libfuse
     /// knows that option.
     pub passes_direct_enable: bool,
@@ -110,6 +112,7 @@ pub const V1_6: Dialect = Dialect {
     can_authenticate: false,
     needs_storage_classes: false,
     needs_all_chunk_tables: false,
+    has_short_session_list: false,
     passes_direct_enable: false,
     bypasses_leaving_chunkservers: false,
     is_durable: false,
@@ -158,6 +161,7 @@ pub const DEBIAN_V4: Dialect = Dialect {
     usage_offset: 16,
     needs_storage_classes: true,
     needs_all_chunk_tables: true,
+    has_short_session_list: true,
     bypasses_leaving_chunkservers: true,
     ..V3_0
 };

@@ -46,6 +46,7 @@ pub mod resume;
 pub mod retention;
 pub mod rival;
 pub mod scrub_record;
+mod sessions;
 pub mod shutdown;
 pub mod steps;
 mod trash_time;

@@ -1,0 +1,76 @@
+//! Ends the sessions of mounts that will not come back.
+//!
+//! The metadata server keeps a lost mount's session for a day, and with it all files that the mount
+//! had open or had just closed. Such a file keeps its chunks even when it has left the trash.
+
+use std::net::Ipv4Addr;
+
+use anyhow::Result;
+
+use super::chunks::MetadataClient;
+use super::protocol::{self, read_u32};
+
+// Message types of the metadata server's protocol.
+const LIST_SESSIONS: u32 = 508;
+const SESSION_COMMAND: u32 = 526;
+
+/// Asks for the short form of the list.
+const SHORT_LIST: u8 = 0xff;
+
+/// The command that removes a session. The server refuses it if the mount is connected.
+const REMOVE_SESSION: u8 = 0;
+
+/// The time until its end that a session has while its mount is connected.
+const NEVER_EXPIRES: u32 = u32::MAX;
+
+impl MetadataClient {
+    /// Ends the sessions of the disconnected mounts at each address that `is_gone`. Before version
+    /// 4, they are left to expire.
+    pub fn end_sessions(&self, is_gone: impl Fn(Ipv4Addr) -> bool) -> Result<()> {
+        if !self.dialect.has_short_session_list {
+            return Ok(());
+        }
+
+        let list = protocol::send_request(self.address, LIST_SESSIONS, &[SHORT_LIST])?;
+        for (id, address) in disconnected_sessions(&list)? {
+            if is_gone(address) {
+                log::info!("MooseFS forgets a mount at {address}, whose node was removed");
+                let command = [&[REMOVE_SESSION][..], &id.to_be_bytes()].concat();
+                protocol::send_request(self.address, SESSION_COMMAND, &command)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The id and address of each session in the short `list` whose mount is not connected.
+fn disconnected_sessions(mut list: &[u8]) -> Result<Vec<(u32, Ipv4Addr)>> {
+    let mut sessions = Vec::new();
+    while !list.is_empty() {
+        let id = read_u32(&mut list)?;
+        let address = Ipv4Addr::from(read_u32(&mut list)?);
+        let expires_in = read_u32(&mut list)?;
+        let mount_point_length = usize::try_from(read_u32(&mut list)?)?;
+        list = list.get(mount_point_length..).unwrap_or_default();
+        if expires_in != NEVER_EXPIRES {
+            sessions.push((id, address));
+        }
+    }
+    Ok(sessions)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_connected_mount_is_left_out_and_a_torn_list_is_an_error() {
+        let connected = b"\0\0\0\x01\x0a\xfe\0\x01\xff\xff\xff\xff\0\0\0\x08/mnt/mfs";
+        let lost = b"\0\0\0\x07\x0a\xfe\0\x02\0\x01\x51\x70\0\0\0\x08/mnt/mfs";
+        let list = [&connected[..], lost].concat();
+
+        let wanted = [(7, Ipv4Addr::new(10, 254, 0, 2))];
+        assert_eq!(disconnected_sessions(&list).unwrap(), wanted);
+        assert!(disconnected_sessions(&list[..30]).is_err());
+    }
+}
