@@ -321,19 +321,12 @@ fn agent_is_faster_than_the_watchdog(rack: &Rack) -> Result<()> {
     assert_runs_on(rack, 121, 0)
 }
 
-/// `MooseFS` keeps such a file for as long as the mount's session, also if its chunks are lost.
-const HOLD_DELETED_FILE: &str = "file=/mnt/mfs/held-by-$(hostname) && echo data >$file && exec 3<$file && rm $file \
-    && { sleep 9999 >/dev/null 2>&1 & }";
-
 pub(crate) fn one_left(rack: &mut Rack) -> Result<()> {
     rack.servers[0].run("mfssetsclass -r 3CP /mnt/mfs/a")?;
     for (index, id) in (0..3).zip(101..) {
         start_guest(rack, index, id, "a_mfs")?;
     }
     (101..104).try_for_each(|id| rack.wait_until_guest_protected(id))?;
-    for server in &rack.servers[..2] {
-        server.run(HOLD_DELETED_FILE)?;
-    }
     let lose_two = || rack.cut_power(&[0, 1]);
     if rack.has_ha_manager() {
         rack.expect_reset(2, lose_two)?;
@@ -368,9 +361,7 @@ pub(crate) fn one_left(rack: &mut Rack) -> Result<()> {
     // Both copies of a management file may have been on the two lost nodes.
     rack.wait_on(2, "cias export-vms")?;
     rack.servers[2].run("mkdir -p /mnt/mfsmeta && mfsmount -m -H cias-pve-master /mnt/mfsmeta")?;
-    rack.servers[2].run("find /mnt/mfsmeta/trash -type f -delete")?;
-    rack.wait_on(2, "! ls /mnt/mfsmeta/sustained | grep held-by")?;
-    rack.servers[2].run("umount /mnt/mfsmeta")?;
+    rack.servers[2].run("find /mnt/mfsmeta/trash -type f -delete && umount /mnt/mfsmeta")?;
     rack.wait_until_healthy(1)?;
     (101..104).try_for_each(|id| assert_runs_on(rack, id, 2))
 }

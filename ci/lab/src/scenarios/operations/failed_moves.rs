@@ -69,6 +69,13 @@ fn rebuild_spares_an_unmounted_storage(rack: &Rack) -> Result<()> {
     rack.wait_until_healthy(3)
 }
 
+/// `MooseFS` keeps such a file for as long as the mount's session, which outlives its node by a day.
+const HOLD_DELETED_FILE: &str = "echo data >/mnt/mfs/held && mfssettrashtime 0 /mnt/mfs/held \
+    && exec 3</mnt/mfs/held && rm /mnt/mfs/held && { sleep 9999 >/dev/null 2>&1 & }";
+
+const COUNT_HELD_FILES: &str = "mkdir -p /mnt/mfsmeta && mfsmount -m -H cias-pve-master /mnt/mfsmeta >/dev/null 2>&1 \
+    && ls /mnt/mfsmeta/sustained | grep -c held; umount /mnt/mfsmeta";
+
 fn removal_stops_at_a_failed_restore(rack: &Rack) -> Result<()> {
     let dead = NODE_NAMES[2];
     for id in [105, 106] {
@@ -78,6 +85,7 @@ fn removal_stops_at_a_failed_restore(rack: &Rack) -> Result<()> {
     for other in &rack.servers[..2] {
         inject_failure(other, "qmrestore", "*' 106'")?;
     }
+    rack.servers[2].run(HOLD_DELETED_FILE)?;
     rack.sync_disks()?;
     rack.servers[2].power_off()?;
 
@@ -92,7 +100,9 @@ fn removal_stops_at_a_failed_restore(rack: &Rack) -> Result<()> {
     rack.servers[wait_for_guest_host(rack, 105)?]
         .run("qm stop 105 && rm -r /etc/pve/local/qemu-server/105.conf /var/lib/vz/images/105")?;
     rack.wait_on_each("rm -f /run/fails")?;
+    rack.servers[0].assert_output(COUNT_HELD_FILES, "1")?;
     rack.run_and_show(0, &remove, &["guest 106 is on", "is no member any more"])?;
+    rack.retry(|| rack.servers[0].assert_output(COUNT_HELD_FILES, "0"))?;
     rack.servers[0].run("! ls /etc/pve/nodes/*/qemu-server/105.conf")?;
     assert_runs_on(rack, 106, 1)
 }

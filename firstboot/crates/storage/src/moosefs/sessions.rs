@@ -34,7 +34,7 @@ impl MetadataClient {
         let list = protocol::send_request(self.address, LIST_SESSIONS, &[SHORT_LIST])?;
         for (id, address) in disconnected_sessions(&list)? {
             if is_gone(address) {
-                log::info!("MooseFS forgets a mount at {address}, whose node was removed");
+                log::debug!("MooseFS forgets session {id} of a mount at {address}");
                 let command = [&[REMOVE_SESSION][..], &id.to_be_bytes()].concat();
                 protocol::send_request(self.address, SESSION_COMMAND, &command)?;
             }
