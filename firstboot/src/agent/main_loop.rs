@@ -312,6 +312,7 @@ impl<'a> Agent<'a> {
         if self.retry_at.is_some_and(|retry_at| now >= retry_at) {
             self.start_run_if_needed()?;
         }
+        self.forget_run_finished_by_hand();
         self.check_vip(now)?;
         self.follow_votes(now)?;
 

@@ -237,6 +237,27 @@ fn a_failing_step_is_mailed_once_and_retried_until_it_succeeds() {
 }
 
 #[test]
+fn a_failure_is_no_longer_shown_once_the_run_was_finished_by_hand() {
+    needs_root!();
+    let mut lan = TestNetwork::new();
+    let server = Server::new(&mut lan, 1, "");
+    server.node.stub("ifup", Some("[ -n \"$BY_HAND\" ]"));
+    let report = |published: &Value| published["run"].as_str().unwrap_or_default().to_owned();
+    server.wait_for("the failure", |published| {
+        report(published).contains("failed")
+    });
+
+    wait("the run by hand", || {
+        let output = server.node.cias(&["run"], &[("BY_HAND", "1")]);
+        output.status.success().then_some(())
+    });
+
+    server.wait_for("the end of the failure", |published| {
+        !report(published).starts_with("`cias run`")
+    });
+}
+
+#[test]
 fn two_sites_on_one_lan_count_and_ignore_each_others_frames() {
     needs_root!();
     let mut lan = TestNetwork::new();

@@ -306,6 +306,18 @@ impl Agent<'_> {
         Ok(())
     }
 
+    /// Withdraws the report of a run that failed or waits, once another `cias run` has done the rest.
+    /// Until a planned retry is due, the report stays: the journal does not record every failure.
+    pub(super) fn forget_run_finished_by_hand(&mut self) {
+        let outcome = self.status.run_outcome.as_deref();
+        let is_unfinished = outcome.is_some_and(|outcome| outcome.starts_with("`cias run` "));
+        let is_idle = self.job.is_none() && self.retry_at.is_none() && !self.is_stopped();
+        let is_done = |status: NodeStatus| status.state == OverallState::Done;
+        if is_unfinished && is_idle && self.journal_status().is_ok_and(is_done) {
+            self.status.run_outcome = None;
+        }
+    }
+
     /// Schedules a `cias run` for whatever the boot's own run may leave undone.
     pub(super) fn schedule_run_after_boot(&mut self) {
         if self.job.is_none() && self.retry_at.is_none() && self.pending_yield.is_none() {
