@@ -240,6 +240,24 @@ fn a_2_6_kernel_is_not_told_to_forget_a_name() -> Result<()> {
     Ok(())
 }
 
+/// That kernel crashes if a file is closed or written while its attributes are being listed.
+#[test]
+fn a_2_6_kernel_gets_listings_without_attributes() -> Result<()> {
+    let Some(plan) = crate::plan(1) else {
+        return Ok(());
+    };
+    let cluster = plan.daemons(0, &[Master]).start()?;
+    let node = cluster.node(0);
+    node.start_under(Mount, &["setarch", "--uname-2.6"])?;
+    fs::write(node.mount().join("image"), "")?;
+
+    assert_eq!(fs::read_dir(node.mount())?.count(), 1);
+    let history = node.mount().join(".ophistory");
+    let line = node.run("timeout", &[&"120", &"grep", &"-m1", &"readdir", &history])?;
+    assert!(line.contains("readdir ("), "{line}");
+    Ok(())
+}
+
 /// That kernel crashes after a hole that ends within a page, if the file has cached pages.
 #[test]
 fn a_2_6_kernel_is_refused_a_discard() -> Result<()> {
