@@ -101,6 +101,8 @@ pub(super) struct Agent<'a> {
     lone_examination: giving_way::LoneExamination,
     /// When `cias run` is to be tried again.
     retry_at: Option<Duration>,
+    /// The journal was unfinished after the run whose failure or wait is being reported.
+    has_run_left_work: bool,
     backoff: Backoff,
     vip: VipState,
     /// What was mailed already, with times since the agent started.
@@ -188,6 +190,7 @@ impl<'a> Agent<'a> {
             pending_yield: None,
             lone_examination: giving_way::LoneExamination::default(),
             retry_at: None,
+            has_run_left_work: false,
             backoff: Backoff::default(),
             vip: parts.vip,
             mailed: MailRateLimiter::default(),

@@ -307,13 +307,21 @@ impl Agent<'_> {
     }
 
     /// Withdraws the report of a run that failed or waits, once another `cias run` has done the rest.
-    /// Until a planned retry is due, the report stays: the journal does not record every failure.
+    /// A failure that the journal has not recorded stays, because nothing shows its end.
     pub(super) fn forget_run_finished_by_hand(&mut self) {
         let outcome = self.status.run_outcome.as_deref();
-        let is_unfinished = outcome.is_some_and(|outcome| outcome.starts_with("`cias run` "));
-        let is_idle = self.job.is_none() && self.retry_at.is_none() && !self.is_stopped();
-        let is_done = |status: NodeStatus| status.state == OverallState::Done;
-        if is_unfinished && is_idle && self.journal_status().is_ok_and(is_done) {
+        if !outcome.is_some_and(|outcome| outcome.starts_with("`cias run` ")) {
+            self.has_run_left_work = false;
+            return;
+        }
+
+        let Ok(journal) = self.journal_status() else {
+            return;
+        };
+        if journal.state != OverallState::Done {
+            self.has_run_left_work = true;
+        } else if self.has_run_left_work && self.job.is_none() {
+            self.has_run_left_work = false;
             self.status.run_outcome = None;
         }
     }
@@ -494,6 +502,7 @@ impl Agent<'_> {
             self.reporter.announce(&message);
         }
         self.status.run_outcome = Some(message);
+        self.forget_run_finished_by_hand();
         self.publish_status(true);
         Ok(())
     }
