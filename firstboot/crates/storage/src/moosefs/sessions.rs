@@ -66,8 +66,8 @@ mod tests {
     #[test]
     fn a_connected_mount_is_left_out_and_a_torn_list_is_an_error() {
         let connected = b"\0\0\0\x01\x0a\xfe\0\x01\xff\xff\xff\xff\0\0\0\x08/mnt/mfs";
-        let lost = b"\0\0\0\x07\x0a\xfe\0\x02\0\x01\x51\x70\0\0\0\x08/mnt/mfs";
-        let list = [&connected[..], lost].concat();
+        let away = b"\0\0\0\x07\x0a\xfe\0\x02\0\x01\x51\x70\0\0\0\x08/mnt/mfs";
+        let list = [&connected[..], away].concat();
 
         let wanted = [(7, Ipv4Addr::new(10, 254, 0, 2))];
         assert_eq!(disconnected_sessions(&list).unwrap(), wanted);
