@@ -69,7 +69,8 @@ fn rebuild_spares_an_unmounted_storage(rack: &Rack) -> Result<()> {
     rack.wait_until_healthy(3)
 }
 
-/// `MooseFS` keeps such a file for as long as the mount's session, which outlives its node by a day.
+/// Deletes a file and keeps it open. `MooseFS` keeps its chunks for as long as the mount's session,
+/// which outlives its node by a day.
 const HOLD_DELETED_FILE: &str = "echo data >/mnt/mfs/held && mfssettrashtime 0 /mnt/mfs/held \
     && exec 3</mnt/mfs/held && rm /mnt/mfs/held && { sleep 9999 >/dev/null 2>&1 & }";
 

@@ -27,7 +27,7 @@ const V4_TABLE_COUNT: usize = 8;
 /// Where a chunkserver's usage has the number of chunks on disks that are being drained.
 const DRAINING_CHUNKS: std::ops::Range<usize> = 36..40;
 
-/// A client for the metadata server's statistics.
+/// A client that asks the metadata server about its chunks, chunkservers and sessions.
 pub struct MetadataClient {
     pub(super) address: SocketAddrV4,
     pub(super) dialect: &'static Dialect,

@@ -5,7 +5,7 @@
 
 use std::net::Ipv4Addr;
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 
 use super::chunks::MetadataClient;
 use super::protocol::{self, read_u32};
@@ -20,7 +20,7 @@ const SHORT_LIST: u8 = 0xff;
 /// The command that removes a session. The server refuses it if the mount is connected.
 const REMOVE_SESSION: u8 = 0;
 
-/// The time until its end that a session has while its mount is connected.
+/// What the list gives as a session's remaining time while its mount is connected.
 const NEVER_EXPIRES: u32 = u32::MAX;
 
 impl MetadataClient {
@@ -32,7 +32,9 @@ impl MetadataClient {
         }
 
         let list = protocol::send_request(self.address, LIST_SESSIONS, &[SHORT_LIST])?;
-        for (id, address) in disconnected_sessions(&list)? {
+        let sessions = disconnected_sessions(&list)
+            .context("cannot read the metadata server's list of sessions")?;
+        for (id, address) in sessions {
             if is_gone(address) {
                 log::debug!("MooseFS forgets session {id} of a mount at {address}");
                 let command = [&[REMOVE_SESSION][..], &id.to_be_bytes()].concat();
@@ -51,7 +53,9 @@ fn disconnected_sessions(mut list: &[u8]) -> Result<Vec<(u32, Ipv4Addr)>> {
         let address = Ipv4Addr::from(read_u32(&mut list)?);
         let expires_in = read_u32(&mut list)?;
         let mount_point_length = usize::try_from(read_u32(&mut list)?)?;
-        list = list.get(mount_point_length..).unwrap_or_default();
+        list = list
+            .get(mount_point_length..)
+            .context("the list ends inside a mount point")?;
         if expires_in != NEVER_EXPIRES {
             sessions.push((id, address));
         }
@@ -72,5 +76,6 @@ mod tests {
         let wanted = [(7, Ipv4Addr::new(10, 254, 0, 2))];
         assert_eq!(disconnected_sessions(&list).unwrap(), wanted);
         assert!(disconnected_sessions(&list[..30]).is_err());
+        assert!(disconnected_sessions(&list[..44]).is_err());
     }
 }
