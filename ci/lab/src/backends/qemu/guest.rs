@@ -160,9 +160,11 @@ impl<'n> QemuGuest<'n> {
                 self.console_tail()
             );
         }
-        if self.console().contains("Out of memory") {
+        let console = self.console();
+        let fatal_messages = ["Out of memory", "Kernel panic"];
+        if let Some(message) = fatal_messages.iter().find(|it| console.contains(*it)) {
             bail!(
-                "{}: out of memory while the lab waited for {what}\n{}",
+                "{}: \"{message}\" while the lab waited for {what}\n{}",
                 self.name,
                 self.console_tail()
             );
