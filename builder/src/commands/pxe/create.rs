@@ -184,7 +184,7 @@ impl IsoParts {
             return Err(refuse("it has no manifest"));
         }
 
-        let boot = UnattendedBoot::of(image)?;
+        let boot = UnattendedBoot::of(image, program_bytes)?;
         let memory = boot.memory_mib;
         let start = BootEntry::new(&boot);
 

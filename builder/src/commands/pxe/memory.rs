@@ -21,12 +21,13 @@ const MIN_PLAUSIBLE_KIB: u64 = 64 << 10;
 /// A range that ends near 2 GiB or above may be only the part of the memory below the PCI devices.
 const MAX_TRUSTED_KIB: u64 = (2048 - 128) << 10;
 
-/// The memory in MiB for an image of `image` bytes with packages of `packages` bytes on it.
-pub(crate) fn needed_mib(image: u64, packages: u64) -> u64 {
-    // While the kernel unpacks it, the image is there twice.
-    let starting = 2 * image + KERNEL_BYTES;
+/// The memory in MiB for a server that loads `loaded` bytes beside its kernel: the initrds, the
+/// netboot program, and an image with packages of `packages` bytes on it.
+pub(crate) fn needed_mib(loaded: u64, packages: u64) -> u64 {
+    // While the kernel unpacks them, those bytes are there twice.
+    let starting = 2 * loaded + KERNEL_BYTES;
     // The installer copies all packages into a tmpfs, which holds at most half of the memory.
-    let installing = (image + packages + INSTALLER_BYTES).max(2 * packages);
+    let installing = (loaded + packages + INSTALLER_BYTES).max(2 * packages);
     starting.max(installing).next_multiple_of(ROUNDING_BYTES) / MIB
 }
 
@@ -70,6 +71,8 @@ mod tests {
     #[test]
     fn the_image_counts_twice_and_the_packages_must_fit_into_half() {
         assert_eq!(needed_mib(500 * MIB, 100 * MIB), 1280);
+        // With this much loaded, a kernel in 1280 MiB ran out of memory.
+        assert_eq!(needed_mib(593 * MIB, 100 * MIB), 1536);
         assert_eq!(needed_mib(100 * MIB, 50 * MIB), 768);
         assert_eq!(needed_mib(100 * MIB, 1000 * MIB), 2048);
     }

@@ -27,15 +27,16 @@ pub(crate) struct UnattendedBoot {
 }
 
 impl UnattendedBoot {
-    pub(crate) fn of(image: &IsoImage) -> Result<Self> {
+    /// A server loads the netboot program, which has `program_bytes`, beside the `image`.
+    pub(crate) fn of(image: &IsoImage, program_bytes: u64) -> Result<Self> {
         if image.get(INITRD_ARCHIVE).is_some() {
             Self::by_grub(image)
         } else {
-            Self::by_isolinux(image)
+            Self::by_isolinux(image, program_bytes)
         }
     }
 
-    fn by_isolinux(image: &IsoImage) -> Result<Self> {
+    fn by_isolinux(image: &IsoImage, program_bytes: u64) -> Result<Self> {
         let boot = plan::find_boot_files(image)?;
         let text = plan::read_menu(image, &boot.menu)?;
         let parsed = isolinux::parse(&text);
@@ -44,18 +45,22 @@ impl UnattendedBoot {
             .kernel
             .as_deref()
             .context("finding the kernel in the menu")?;
+        let initrds: Vec<String> = label
+            .initrds()
+            .iter()
+            .map(|name| boot.resolve(name))
+            .collect();
+        let initrd_files = initrds.iter().filter_map(|path| image.resolve(path));
+        let initrd_bytes: u64 = initrd_files.map(IsoEntry::size).sum();
+        let loaded_bytes = image.size() + program_bytes + initrd_bytes;
         let packages = image.children(PACKAGES_DIR).map(IsoEntry::size).sum();
 
         Ok(Self {
             kernel: boot.resolve(kernel),
-            initrds: label
-                .initrds()
-                .iter()
-                .map(|name| boot.resolve(name))
-                .collect(),
+            initrds,
             kernel_args: netboot_args_of_label(label),
             serial: isolinux::global_setting(&text, "serial").map(str::to_owned),
-            memory_mib: memory::needed_mib(image.size(), packages),
+            memory_mib: memory::needed_mib(loaded_bytes, packages),
             firmwares: Firmwares::Bios,
             unused_ranges: Vec::new(),
         })
