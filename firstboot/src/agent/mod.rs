@@ -33,7 +33,7 @@ mod vip_monitor;
 mod vrrp;
 
 use std::fs::File;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use cias_cluster::enrol;
@@ -66,6 +66,7 @@ const AGENT_LOCK: &str = "/run/cias/agent.lock";
 
 /// How long the agent waits after an error before it ends and init starts it again.
 const DELAY_BEFORE_EXIT: Duration = Duration::from_mins(1);
+const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Clone, Debug)]
 pub struct AgentOptions {
@@ -89,10 +90,11 @@ pub fn run(options: &AgentOptions) -> Result<()> {
     let _log = cias_platform::command::open_log(&root.path(AGENT_LOG))?;
     let interrupt = Interrupt::install()?;
     if root.exists(LEFT_MARKER) {
-        wait_before_exit(&interrupt);
+        wait_before_exit(&interrupt, || false);
         return Ok(());
     }
 
+    let had_site_file = root.exists(installed::SITE_FILE);
     periodic::start(root);
     copier::start(root);
     corosync_watcher::start(root);
@@ -111,20 +113,27 @@ pub fn run(options: &AgentOptions) -> Result<()> {
     if root.exists(installed::SITE_FILE) {
         eprintln!("error: {}", message(&format!("{error:#}")));
     }
-    wait_before_exit(&interrupt);
+    // A founder's `cias setup` cannot finish until the agent has entered the node in the ledger.
+    wait_before_exit(&interrupt, || !had_site_file && has_site_and_identity(root));
     Ok(())
 }
 
-/// Waits before the agent ends. init disables a daemon that ends at once for minutes ("respawning
-/// too fast").
-fn wait_before_exit(interrupt: &Interrupt) {
-    let (stop_sender, stop_receiver) = std::sync::mpsc::channel();
-    interrupt.cancel_token().on_cancel(move || {
-        // The receiver is gone only if the wait is over already.
-        let _ = stop_sender.send(());
-    });
-    // After a stop request as after the timeout, the agent ends.
-    let _ = stop_receiver.recv_timeout(DELAY_BEFORE_EXIT);
+fn has_site_and_identity(root: &Sysroot) -> bool {
+    root.exists(installed::SITE_FILE)
+        && matches!(journal::read(root), Ok(Some(state)) if state.identity.is_some())
+}
+
+/// Waits before the agent ends, but only until it `can_work_now`. init disables a daemon that ends
+/// at once for minutes ("respawning too fast").
+fn wait_before_exit(interrupt: &Interrupt, can_work_now: impl Fn() -> bool) {
+    let started = Instant::now();
+    while started.elapsed() < DELAY_BEFORE_EXIT && interrupt.check().is_ok() {
+        if can_work_now() {
+            log::debug!("the agent starts again, because this node has been set up");
+            return;
+        }
+        std::thread::sleep(EXIT_POLL_INTERVAL);
+    }
 }
 
 fn build_agent(options: &AgentOptions) -> Result<main_loop::Agent<'_>> {

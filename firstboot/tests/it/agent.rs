@@ -11,7 +11,7 @@ use nix::sys::signal::Signal;
 use serde_json::Value;
 
 use crate::support::network::{KEY, Tap, TestNetwork, until, wait};
-use crate::support::node::Node;
+use crate::support::node::{Node, PINNED_FOUNDER};
 use crate::support::server::Server;
 
 fn priority(priority: u8) -> String {
@@ -255,6 +255,29 @@ fn a_failure_is_no_longer_shown_once_the_run_was_finished_by_hand() {
     server.wait_for("the end of the failure", |published| {
         !report(published).starts_with("`cias run`")
     });
+}
+
+#[test]
+fn an_agent_that_found_no_site_file_starts_again_once_the_node_is_set_up() {
+    needs_root!();
+    let node = Node::new("fresh-node", PINNED_FOUNDER);
+    let (installed, set_aside) = (node.path("etc/cias/site.toml"), node.path("site.toml"));
+    std::fs::rename(&installed, &set_aside).unwrap();
+
+    // The shell is process 1, as init is. Without a further command, it would become the agent.
+    let line = format!("/usr/bin/env -i {}; true", node.line(&["agent"]));
+    let mut init = std::process::Command::new("unshare")
+        .args(["--net", "--pid", "--fork", "sh", "-c", &line])
+        .spawn()
+        .unwrap();
+    let log = || node.read("var/log/cias/agent.log");
+    until("the agent's error", || log().contains("is missing"));
+
+    std::fs::rename(&set_aside, &installed).unwrap();
+    let output = node.cias(&["run", "--stage", "identity"], &[]);
+    assert!(output.status.success(), "{output:?}");
+    init.wait().unwrap();
+    assert!(log().contains("this node has been set up"), "{}", log());
 }
 
 #[test]
