@@ -139,7 +139,7 @@ impl<'n> QemuGuest<'n> {
     }
 
     /// Waits until `condition` gives a value. Fails after `limit`, or when QEMU ends or the guest
-    /// runs out of memory; the error ends with the last lines of the console.
+    /// panics or runs out of memory; the error ends with the last lines of the console.
     pub(crate) fn wait_until<T>(
         &mut self,
         what: &str,
@@ -151,7 +151,7 @@ impl<'n> QemuGuest<'n> {
         })
     }
 
-    /// Fails if QEMU has ended or the guest has run out of memory.
+    /// Fails if QEMU has ended or the guest has panicked or run out of memory.
     fn ensure_healthy(&mut self, what: &str) -> Result<()> {
         if self.qemu.exit_status()?.is_some() {
             bail!(
