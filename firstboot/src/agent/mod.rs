@@ -94,7 +94,7 @@ pub fn run(options: &AgentOptions) -> Result<()> {
         return Ok(());
     }
 
-    let had_site_file = root.exists(installed::SITE_FILE);
+    let had_site = installed::load(root).is_ok();
     periodic::start(root);
     copier::start(root);
     corosync_watcher::start(root);
@@ -114,13 +114,13 @@ pub fn run(options: &AgentOptions) -> Result<()> {
         eprintln!("error: {}", message(&format!("{error:#}")));
     }
     // A founder's `cias setup` cannot finish until the agent has entered the node in the ledger.
-    wait_before_exit(&interrupt, || !had_site_file && has_site_and_identity(root));
+    wait_before_exit(&interrupt, || !had_site && has_site_and_identity(root));
     Ok(())
 }
 
 fn has_site_and_identity(root: &Sysroot) -> bool {
-    root.exists(installed::SITE_FILE)
-        && matches!(journal::read(root), Ok(Some(state)) if state.identity.is_some())
+    matches!(journal::read(root), Ok(Some(state)) if state.identity.is_some())
+        && installed::load(root).is_ok()
 }
 
 /// Waits before the agent ends, but only until it `can_work_now`. init disables a daemon that ends
