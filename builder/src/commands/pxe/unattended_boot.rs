@@ -30,7 +30,7 @@ impl UnattendedBoot {
     /// A server loads the netboot program, which has `program_bytes`, beside the `image`.
     pub(crate) fn of(image: &IsoImage, program_bytes: u64) -> Result<Self> {
         if image.get(INITRD_ARCHIVE).is_some() {
-            Self::by_grub(image)
+            Self::by_grub(image, program_bytes)
         } else {
             Self::by_isolinux(image, program_bytes)
         }
@@ -69,7 +69,7 @@ impl UnattendedBoot {
     /// This installer copies unknown kernel arguments into the installed system, which `rdinit=`
     /// would keep from booting (docs/dev/facts-pve-9.md 4). So the `/init` of our archive starts
     /// the netboot program.
-    fn by_grub(image: &IsoImage) -> Result<Self> {
+    fn by_grub(image: &IsoImage, program_bytes: u64) -> Result<Self> {
         let stock_menu =
             plan::read_menu(image, &format!("{}{STOCK_SUFFIX}", grub_menu::MENU_PATH))?;
         let entry = grub_menu::automated_entry(&stock_menu)?;
@@ -90,14 +90,15 @@ impl UnattendedBoot {
             })
             .collect();
         // The node program is loaded twice beside the image: in our archive, and for the netboot.
-        let program_bytes = 2 * image.get(INITRD_ARCHIVE).map_or(0, IsoEntry::size);
+        let archive_bytes = image.get(INITRD_ARCHIVE).map_or(0, IsoEntry::size);
+        let loaded_bytes = image.size() + archive_bytes + program_bytes;
         let unattended = vec![grub_menu::UNATTENDED_ARG.to_owned()];
         Ok(Self {
             kernel: entry.kernel,
             initrds: [entry.initrds, vec![INITRD_ARCHIVE.to_owned()]].concat(),
             kernel_args: [entry.args, manifest.kernel_args, unattended].concat(),
             serial: None,
-            memory_mib: memory::needed_mib_in_tmpfs(image.size() + program_bytes, packed_bytes),
+            memory_mib: memory::needed_mib_in_tmpfs(loaded_bytes, packed_bytes),
             firmwares: Firmwares::BiosAndUefi,
             unused_ranges,
         })
