@@ -33,7 +33,7 @@ mod vip_monitor;
 mod vrrp;
 
 use std::fs::File;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 use cias_cluster::enrol;
@@ -46,6 +46,7 @@ use cias_host::interrupt::Interrupt;
 use cias_host::outcome::ErrorClass;
 use cias_host::system::{Sysroot, System};
 use cias_host::text::message;
+use cias_host::wait::Wait;
 use cias_host::{files, logging};
 use cias_machine::eligibility;
 use cias_machine::facts::{ServerFacts, minimum};
@@ -66,7 +67,6 @@ const AGENT_LOCK: &str = "/run/cias/agent.lock";
 
 /// How long the agent waits after an error before it ends and init starts it again.
 const DELAY_BEFORE_EXIT: Duration = Duration::from_mins(1);
-const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Clone, Debug)]
 pub struct AgentOptions {
@@ -126,13 +126,13 @@ fn has_site_and_identity(root: &Sysroot) -> bool {
 /// Waits before the agent ends, but only until it `can_work_now`. init disables a daemon that ends
 /// at once for minutes ("respawning too fast").
 fn wait_before_exit(interrupt: &Interrupt, can_work_now: impl Fn() -> bool) {
-    let started = Instant::now();
-    while started.elapsed() < DELAY_BEFORE_EXIT && interrupt.check().is_ok() {
-        if can_work_now() {
-            log::debug!("the agent starts again, because this node has been set up");
-            return;
-        }
-        std::thread::sleep(EXIT_POLL_INTERVAL);
+    let runner = cias_platform::programs::quiet_runner();
+    let outcome = Wait::new(&runner, DELAY_BEFORE_EXIT).until(|| {
+        interrupt.check()?;
+        Ok(can_work_now())
+    });
+    if matches!(outcome, Ok(true)) {
+        log::debug!("the agent starts again, because this node has been set up");
     }
 }
 
