@@ -276,7 +276,7 @@ fn an_agent_that_found_no_site_file_starts_again_once_the_node_is_set_up() {
     std::fs::rename(&set_aside, &installed).unwrap();
     let output = node.cias(&["run", "--stage", "identity"], &[]);
     assert!(output.status.success(), "{output:?}");
-    init.wait().unwrap();
+    wait("the agent's end", || init.try_wait().unwrap());
     assert!(log().contains("this node has been set up"), "{}", log());
 }
 
