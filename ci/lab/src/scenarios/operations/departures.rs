@@ -415,6 +415,12 @@ fn cut_off_node_is_removed(rack: &Rack) -> Result<()> {
 fn one_of_two_nodes_is_not_removed(rack: &Rack) -> Result<()> {
     // With two votes, the HA manager must have let go of its watchdog.
     rack.wait_on_each("[ ! -e /run/watchdog-mux.active ]")?;
+    // The voter set changes by one vote at a time, so the Master gets its second vote only after the
+    // removed node has lost its own. Until then it needs the other node.
+    rack.wait_on(
+        1,
+        "grep 'the voters are' /var/log/cias/master.log | tail -n 1 | grep '1-1 (2 votes)'",
+    )?;
     rack.expect_no_reset(|| {
         rack.servers[2].power_off()?;
         rack.wait_on(1, "cias watch nodes | grep 'more minutes'")?;
