@@ -8,7 +8,6 @@ mod ledger;
 use std::cell::Cell;
 
 use anyhow::{Result, anyhow, ensure};
-use cias_platform::Platform;
 use storage_lab::Drive;
 
 pub(crate) use self::guests::BusyGuests;
@@ -66,7 +65,7 @@ impl InUseOption {
         cache::ensure(&directory, &[include_str!("mod.rs").into()], || {
             rack.form_cluster(nodes)?;
             fixture.create_images(rack)?;
-            use_exact_timers(rack)?;
+            rack.use_exact_timers()?;
             rack.save_cluster(&directory)
         })?;
 
@@ -128,17 +127,6 @@ impl Fixture {
         ensure!(later_term == term, "the Master has changed under the load");
         Ok(())
     }
-}
-
-/// The image of 3.2 lets `MooseFS`'s timers fire late, for emulated nodes. That would add to each
-/// pause, and lets idle connections time out. The change takes effect at the next boot.
-fn use_exact_timers(rack: &Rack) -> Result<()> {
-    if rack.platform == Platform::Pve3 {
-        for server in &rack.servers {
-            server.run("sed -i /timerslack_ns/d $(grep -lI timerslack_ns /usr/*bin/mfs*)")?;
-        }
-    }
-    Ok(())
 }
 
 fn image_path(number: usize) -> String {

@@ -3,11 +3,18 @@
 use std::fs;
 
 use anyhow::Result;
+use cias_platform::Platform;
 use nix::unistd::Pid;
 
-use super::RackServer;
+use super::{Rack, RackServer};
 use crate::backends::container::process_tree;
 use crate::backends::wall_clock::WallClock;
+
+/// Takes the slack out of the stand-in `coarse-timers`, and gives the running threads the kernel's
+/// default again. A thread may end meanwhile.
+const END_TIMER_SLACK: &str = "sed -i /timerslack_ns/d $(grep -lI timerslack_ns /usr/*bin/mfs*) && \
+    for thread in $(pgrep -w ^mfs); do \
+    echo 50000 >/proc/$thread/timerslack_ns || [ ! -e /proc/$thread ] || exit; done";
 
 pub(crate) struct ProductProcess {
     pid: Pid,
@@ -38,6 +45,20 @@ impl ProductProcess {
             .lines()
             .find_map(|line| line.strip_prefix("VmHWM:"))?;
         value.trim_end_matches("kB").trim().parse().ok()
+    }
+}
+
+impl Rack<'_> {
+    /// The image of 3.2 lets `MooseFS`'s timers fire late, for emulated nodes. That adds to each
+    /// pause, and idle connections time out for lack of keepalives. A write that takes such a
+    /// connection is repeated, and gives its chunk a new version.
+    pub(crate) fn use_exact_timers(&self) -> Result<()> {
+        if self.platform == Platform::Pve3 {
+            for server in &self.servers {
+                server.run(END_TIMER_SLACK)?;
+            }
+        }
+        Ok(())
     }
 }
 

@@ -67,6 +67,8 @@ fn repair(rack: &Rack, arguments: &str, code: i32, parts: &[&str]) -> Result<()>
 }
 
 pub(super) fn run(rack: &mut Rack) -> Result<()> {
+    // The scrub skips a chunk that gets a new version while it is compared.
+    rack.use_exact_timers()?;
     create_files(rack)?;
     damage_copies(rack)?;
     report_damage(rack)?;
