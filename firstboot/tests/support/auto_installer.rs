@@ -73,12 +73,15 @@ const COMMANDS: [(&str, &str); 12] = [
          -tvfat) echo $3 > $ROOT/mounted-esp ;;
          esac",
     ),
+    // The mount namespace of another test's rehearsal may keep the volume, and write to it later.
     (
         "umount",
         "if test $1 = -l; then mv $ROOT/real-cmdline $2
          elif test -e $ROOT/mounted-esp; then
            MTOOLS_SKIP_CHECK=1 mcopy -i $(cat $ROOT/mounted-esp) $1/* :: && rm $1/* $ROOT/mounted-esp
-         else umount $1; fi",
+         else
+           umount $1 && while losetup -j ${LOOP}p3 | grep -q .; do sleep 0.01; done
+         fi",
     ),
     (
         "blockdev",
