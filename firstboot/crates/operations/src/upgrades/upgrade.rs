@@ -344,7 +344,7 @@ fn repack_installed_version(local_node: &LocalNode) -> Result<()> {
         .collect();
     files::write(&tree.join("DEBIAN/conffiles"), kept, 0o644)?;
 
-    for name in ["postinst", "postrm", "prerm"] {
+    for name in ["preinst", "postinst", "postrm", "prerm"] {
         files::copy(
             &root.path(&format!("{info}.{name}")),
             &tree.join("DEBIAN").join(name),
