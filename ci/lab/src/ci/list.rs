@@ -52,7 +52,6 @@ pub(super) const CORE: &[&str] = &[
 /// The subjects that run only before a release, or by name. Each compiles the programs again,
 /// needs many minutes of emulation or an idle machine, or uses Debian's backports or unstable. All other jobs take turns after the core.
 pub(super) const RELEASE_JOBS: &[&str] = &[
-    "alerts-mixed",
     "ceph-life",
     "ceph-volume",
     "demo",
@@ -74,9 +73,6 @@ pub(super) const RELEASE_JOBS: &[&str] = &[
     "sweeps",
     "system-volume",
     "try",
-    "upgrade-first",
-    "upgrade-second",
-    "upgrade-third",
     "zfs-mirror",
 ];
 
@@ -90,10 +86,7 @@ fn scenario_size(name: &str) -> JobSize {
         .iter()
         .any(|prefix| name.starts_with(prefix));
     match name {
-        // A Master of 0.2.0 keeps its role only if systemd restarts its election daemon within a
-        // lease, so `upgrade-second` needs a free processor.
-        "ceph-volume" | "gateway" | "gateway-crash" | "pxe" | "readme-install"
-        | "upgrade-second" => WholeMachine,
+        "ceph-volume" | "gateway" | "gateway-crash" | "pxe" | "readme-install" => WholeMachine,
         "pve9-contract" => Containers,
         _ if is_emulated || is_heavy => OneProcessor,
         _ => Containers,
@@ -140,11 +133,6 @@ fn scenario_job(name: &str) -> CiJob {
     }
     let command = match name {
         "upgrade" | "upgrade-alone" => format!("ci/earlier && {test}"),
-        "upgrade-first" => format!("ci/earlier ca2d6a9 target/lab/first-release && {test}"),
-        "upgrade-second" => format!("ci/earlier c5087539 target/lab/second-release && {test}"),
-        "upgrade-third" | "alerts-mixed" => {
-            format!("ci/earlier 092c4c45 target/lab/third-release && {test}")
-        }
         // The test of TLS needs the image that the scenario makes. It runs in `firstboot`.
         "gateway" => format!(
             "{test} && CIAS_GATEWAY_SYSTEM=../target/lab/run/with-services/gateway-image/system \

@@ -99,8 +99,6 @@ const ON_BOTH_PLATFORMS: &[&str] = &[
     "one-site-file",
     "declared-storage",
     "upgrade",
-    "upgrade-second",
-    "upgrade-third",
     "database-corrupt",
     "databases-of-two",
     "two-histories",

@@ -11,7 +11,7 @@ const MAIL_RULE: &str = "OUTPUT -p tcp --dport 25 -j REJECT";
 /// Loses only pings, so that the other steps can run meanwhile.
 const LOSS_RULE: &str = "INPUT -s 10.254.1.1 -p icmp --icmp-type echo-request -m statistic --mode nth --every 6 --packet 0 -j DROP";
 
-pub(super) const FAIL_SMART: &str = r"printf '%s\n' '#!/bin/sh' '[ $4 != /dev/xvdb ] || exit 8' >/run/smartctl && install /run/smartctl /usr/sbin";
+const FAIL_SMART: &str = r"printf '%s\n' '#!/bin/sh' '[ $4 != /dev/xvdb ] || exit 8' >/run/smartctl && install /run/smartctl /usr/sbin";
 
 const RESTARTS: &str = "guest 101 (guest-101) restarts";
 
@@ -113,7 +113,7 @@ fn forgotten_maintenance_outlasts_the_collector(rack: &Rack) -> Result<()> {
     rack.wait_for_mail(&["[site-maintenance] warning"])
 }
 
-pub(super) fn wait_for_alert(rack: &Rack, sender: usize, alert: &str) -> Result<()> {
+fn wait_for_alert(rack: &Rack, sender: usize, alert: &str) -> Result<()> {
     let name = NODE_NAMES[sender];
     rack.wait_for_mail(&[&format!("From: CIAS <root@{name}."), alert])?;
     rack.note(&format!("{name} has sent {alert}"));

@@ -8,7 +8,7 @@ use crate::node_shell::create_guest_command;
 use crate::rack::Rack;
 
 /// Succeeds on a node whose metadata server would refuse chunkservers without the code.
-pub(super) const REQUIRES_AUTH: &str = "grep -q ^AUTH_CODE /etc/mfs/mfsmaster.cfg";
+const REQUIRES_AUTH: &str = "grep -q ^AUTH_CODE /etc/mfs/mfsmaster.cfg";
 
 /// Writes `/root/new.toml`, with another priority.
 pub(crate) const WRITE_NEW_SITE: &str =

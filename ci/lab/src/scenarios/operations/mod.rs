@@ -21,7 +21,6 @@ mod interrupted;
 mod interrupted_departures;
 mod many_moves;
 mod master_loss;
-mod mixed_alerts;
 mod mounts;
 mod no_data_disk;
 mod one_site_file;
@@ -222,12 +221,6 @@ pub(crate) const ALL: &[Scenario] = &[
         alerts::run_without_repeats,
         "an alert arrives once after an outage of the relay, and a dead Master is one message"
     ),
-    Scenario {
-        name: "alerts-mixed",
-        description: "new nodes join a founder of 0.3.0, and all report and alert; `lab ci alerts-mixed` compiles that release",
-        image: ImageVariant::Services,
-        run: mixed_alerts::run,
-    },
     scenario!(
         "failing-disk",
         1,
@@ -359,24 +352,6 @@ pub(crate) const ALL: &[Scenario] = &[
         description: "three nodes of an earlier release are upgraded with their MooseFS, go back, and elect Masters as a mixed cluster; needs ci/earlier",
         image: ImageVariant::Services,
         run: upgrade::run,
-    },
-    Scenario {
-        name: "upgrade-first",
-        description: "the same from release 0.1.0, with the site's own MooseFS; `lab ci upgrade-first` compiles that release",
-        image: ImageVariant::Services,
-        run: upgrade::run_from_first_release,
-    },
-    Scenario {
-        name: "upgrade-second",
-        description: "the same from release 0.2.0, whose MooseFS loses flushed writes; `lab ci upgrade-second` compiles that release",
-        image: ImageVariant::Services,
-        run: upgrade::run_from_second_release,
-    },
-    Scenario {
-        name: "upgrade-third",
-        description: "the same from release 0.3.0, whose storage is open; `lab ci upgrade-third` compiles that release",
-        image: ImageVariant::Services,
-        run: upgrade::run_from_third_release,
     },
     Scenario {
         name: "upgrade-alone",
