@@ -43,7 +43,7 @@ impl QemuProcess {
                 "-chardev",
                 &format!("socket,id=qmp,path={escaped}.qmp,server=on,wait=off"),
             ])
-            .args(["-mon", "chardev=qmp,mode=control"])
+            .args(["-qmp", "chardev:qmp"])
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(File::create(file("qemu")).context("making QEMU's log")?)
