@@ -4,9 +4,8 @@ use anyhow::Result;
 use cias_host::system::{Sysroot, System};
 use cias_status_page::problem::{FindingKind, Problem};
 use cias_storage::moosefs::daemon::MfsDaemon;
-use cias_storage::moosefs::detect::{
-    self, MooseFsOrigin, SECOND_SHIPPED_VERSION, THIRD_SHIPPED_VERSION,
-};
+use cias_storage::moosefs::detect::{self, FAULTY_VERSION, MooseFsOrigin};
+use cias_storage::moosefs::old_mount::LOSS_RISK;
 
 use super::{Outcome, ProbedNode};
 
@@ -16,7 +15,7 @@ pub(super) fn check_version(system: &System, _: &ProbedNode) -> Result<Outcome> 
         return Ok(Some(Vec::new()));
     };
     let message = format!(
-        "{problem}: run `cias upgrade cias-moosefs_*.deb` on one node, with the package from /proxmox/packages of a newly built ISO; `dpkg -i` and a reboot would skip its comparison of copies"
+        "{problem}: run `cias upgrade cias-moosefs_*.deb` on one node, with the package of this release; `dpkg -i` and a reboot would skip its comparison of copies"
     );
     Ok(Some(vec![Problem::of_kind(
         FindingKind::Mount,
@@ -38,15 +37,8 @@ fn describe_problem(root: &Sysroot) -> Result<Option<String>> {
             "its MooseFS {version} loses flushed writes in a power cut"
         )));
     }
-    if version == SECOND_SHIPPED_VERSION {
-        return Ok(Some(format!(
-            "its MooseFS {version} freezes busy guests when a node stops, and on Proxmox VE 3.2 loses flushed writes in a power cut"
-        )));
-    }
-    if version == THIRD_SHIPPED_VERSION {
-        return Ok(Some(format!(
-            "its MooseFS {version} can damage a growing disk image that another program opens, and loses flushed writes after a brief loss of packets"
-        )));
+    if version == FAULTY_VERSION {
+        return Ok(Some(format!("with its MooseFS {version}, {LOSS_RISK}")));
     }
 
     let old_daemons = MfsDaemon::outdated_names(root);
@@ -70,12 +62,10 @@ mod tests {
 
     #[test]
     fn only_a_moosefs_that_the_builder_has_added_is_to_be_upgraded() {
-        let current = dpkg_status(&V4, "4.57.5-1+cias4");
+        let current = dpkg_status(&V4, "4.57.5-1+cias5");
         let debian = dpkg_status(&DEBIAN_V4, "4.57.5-1");
         for (status, wanted) in [
-            (dpkg_status(&V4, "4.57.5-1+cias1"), "loses flushed"),
-            (dpkg_status(&V4, "4.57.5-1+cias2"), "freezes busy guests"),
-            (dpkg_status(&V4, "4.57.5-1+cias3"), "damage a growing"),
+            (dpkg_status(&V4, "4.57.5-1+cias4"), "a power cut can lose"),
             (debian.clone(), "loses flushed"),
             (dpkg_status(&DEBIAN_V4, "4.57.5-1+deb13u1"), "loses flushed"),
             (

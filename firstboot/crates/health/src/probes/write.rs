@@ -40,7 +40,7 @@ impl Check for SyncedWrite {
         }
 
         // A probe would make a mount of an earlier release look busy.
-        let awaits_remount = !old_mount::is_patched(root) && old_mount::can_be_replaced(root);
+        let awaits_remount = old_mount::has_known_faults(root) && old_mount::can_be_replaced(root);
         if node.is_setting_up || awaits_remount {
             return not_tried("this node is being set up");
         }

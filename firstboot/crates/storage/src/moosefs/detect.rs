@@ -8,16 +8,10 @@ use cias_platform::packages::{self, DpkgPackage, parse_status};
 use cias_state::shared_storage::SharedStorage;
 use serde::{Deserialize, Serialize};
 
-use super::dialect::{ALL_DIALECTS, DEBIAN_V4, Dialect, FIRST_SHIPPED_V4};
+use super::dialect::{ALL_DIALECTS, DEBIAN_V4, Dialect};
 
-/// The only released version of `cias-moosefs` that lacks the durability patches.
-const FIRST_SHIPPED_VERSION: &str = "4.57.5-1+cias1";
-
-/// The version of `cias-moosefs` in release 0.3.0.
-pub const SECOND_SHIPPED_VERSION: &str = "4.57.5-1+cias2";
-
-/// The version of `cias-moosefs` in release 0.4.0.
-pub const THIRD_SHIPPED_VERSION: &str = "4.57.5-1+cias3";
+/// The version of `cias-moosefs` in release 0.5.0, whose mount can lose writes.
+pub const FAULTY_VERSION: &str = "4.57.5-1+cias4";
 
 /// How the version of Debian 13's packages begins.
 const DEBIAN_13_VERSION: &str = "4.57.5-";
@@ -134,17 +128,7 @@ fn dialect_in_dpkg_status(status: &str) -> Result<Option<&'static Dialect>> {
         .iter()
         .find_map(|package| version(package))
         .is_some_and(|found| is_version_of(found, &DEBIAN_V4));
-    let is_first_shipped = FIRST_SHIPPED_V4
-        .packages
-        .iter()
-        .any(|package| version(package) == Some(FIRST_SHIPPED_VERSION));
-    let dialect: &Dialect = if is_debian_4 {
-        &DEBIAN_V4
-    } else if is_first_shipped {
-        &FIRST_SHIPPED_V4
-    } else {
-        dialect
-    };
+    let dialect: &Dialect = if is_debian_4 { &DEBIAN_V4 } else { dialect };
 
     for package in dialect.packages {
         match version(package) {
@@ -220,14 +204,13 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn only_the_shipped_package_is_durable_and_not_its_first_version() {
+    fn only_the_shipped_package_is_durable() {
         let [old, debian, shipped] = ALL_DIALECTS;
         for (packages, version, is_durable) in [
             (old, "1.6.27-5", false),
             (debian, "3.0.117-1", false),
             (debian, "4.57.5-1", false),
-            (shipped, "4.57.5-1+cias1", false),
-            (shipped, "4.57.5-1+cias2", true),
+            (shipped, FAULTY_VERSION, true),
             (shipped, "4.57.5-1+cias10", true),
         ] {
             let found = dialect_in_dpkg_status(&dpkg_status(packages, version));
@@ -258,7 +241,7 @@ pub(crate) mod tests {
             ),
             (dpkg_status(old, "1:1.6.27-5"), "1.6.27"),
             (complete_3_0.clone(), "3.0."),
-            (dpkg_status(shipped, "4.57.5-1+cias1"), "4."),
+            (dpkg_status(shipped, "4.57.5-1+cias5"), "4."),
             (
                 dpkg_status(shipped, "5.0.1"),
                 "Refused MooseFS: found cias-moosefs 5.0.1, wanted version 4:",

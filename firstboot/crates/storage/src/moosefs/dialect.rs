@@ -166,18 +166,13 @@ pub const DEBIAN_V4: Dialect = Dialect {
     ..V3_0
 };
 
-/// 4, as `cias-moosefs` had it in release 0.2.0.
-pub(crate) const FIRST_SHIPPED_V4: Dialect = Dialect {
+/// 4, as the package `cias-moosefs` has it.
+pub const V4: Dialect = Dialect {
     packages: MOOSEFS_4_PACKAGES,
     init_scripts: &[],
     passes_direct_enable: true,
     bypasses_leaving_chunkservers: false,
     knows_master_hostname: true,
-    ..DEBIAN_V4
-};
-
-/// 4, as the package `cias-moosefs` has it.
-pub const V4: Dialect = Dialect {
     master_settings: &[
         NO_ACCESS_TIMES,
         ("WRITES_DELAY_INIT", "0"),
@@ -192,5 +187,5 @@ pub const V4: Dialect = Dialect {
         ("HDD_TEST_SPEED", "4"),
     ],
     is_durable: true,
-    ..FIRST_SHIPPED_V4
+    ..DEBIAN_V4
 };

@@ -8,10 +8,11 @@ use cias_host::system::Sysroot;
 use cias_host::{files, mounts, proc_link};
 use cias_platform::guests::local::VM_PID_DIR;
 use cias_state::runtime;
+use serde::{Deserialize, Serialize};
 
-use super::detect::{self, MooseFsOrigin, SECOND_SHIPPED_VERSION, THIRD_SHIPPED_VERSION};
+use super::detect::{self, FAULTY_VERSION, MooseFsOrigin};
 use super::dialect::Dialect;
-use super::mount_point::{MFS_MOUNT_POINT, MountState, mount_state};
+use super::mount_point::{MFS_MOUNT_POINT, is_moosefs_mounted};
 use super::open_mounts;
 
 /// The option that makes a mount wait like a hard NFS mount. Retries are up to 10 s apart, and
@@ -20,18 +21,40 @@ pub const RETRY_FOREVER: &str = "mfsioretries=1000000000";
 
 /// This file exists if `MooseFS` was mounted with [`RETRY_FOREVER`] in this boot. The kernel does
 /// not list that option, and the mount itself cannot be asked while it waits. It holds the
-/// [`program_label`], except that release 0.2.0 left it empty.
+/// [`program_label`].
 const HARD_MOUNT_MARKER: &str = "/run/cias/mount-is-hard";
 
-/// Holds the version of the package whose program serves the mount. Release 0.3.0 did not write it.
+/// Holds the version of the package whose program serves the mount.
 const MOUNT_VERSION_FILE: &str = "/run/cias/mount-version";
 
 /// This file exists once the kernel has refused to unmount an old mount that seemed unused.
 const BUSY_MOUNT_MARKER: &str = "/run/cias/soft-mount-is-busy";
 
-/// What the mounts of releases up to 0.4.0 can do to a guest's disk.
-const DAMAGE_RISK: &str = "; until then, listing the storage's content on this node can damage a \
-    growing qcow2 disk, and a brief loss of packets can undo a flushed write";
+/// What a mount of [`FAULTY_VERSION`] can do to a guest's disk.
+pub const LOSS_RISK: &str = "a power cut can lose writes that a guest has committed to a raw disk, \
+    and a VM that is stopped while its writes wait can overwrite its disk after it has started elsewhere";
+
+/// A container's loop device holds its image through a mount that LXC has detached. The kernel then
+/// names that file without the mount point, and lets the node unmount `MooseFS` all the same.
+const DETACHED_IMAGES_DIR: &str = "/a/images/";
+
+/// What an upgrade of `MooseFS` needs to know about a node's mount.
+#[derive(Serialize, Deserialize)]
+pub struct MountFacts {
+    /// The version of the package whose program serves the mount, if there is a mount.
+    pub version: Option<String>,
+    pub serves_guests: bool,
+}
+
+impl MountFacts {
+    pub fn read(root: &Sysroot) -> Self {
+        let is_guest = |user: &String| user.starts_with("VM ") || user.starts_with("container ");
+        Self {
+            version: is_moosefs_mounted(root).then(|| mounted_version(root)),
+            serves_guests: mount_users(root).iter().any(is_guest),
+        }
+    }
+}
 
 fn program_label(dialect: &Dialect) -> &'static str {
     if dialect.is_durable {
@@ -41,49 +64,22 @@ fn program_label(dialect: &Dialect) -> &'static str {
     }
 }
 
-/// What the mount does to its users that a new one would not.
-fn flaw(root: &Sysroot) -> Option<&'static str> {
-    if mount_state(root) != MountState::MooseFs {
-        return None;
+/// Whether another program than the installed one serves the mount.
+pub fn is_outdated(root: &Sysroot) -> bool {
+    if !is_moosefs_mounted(root) {
+        return false;
     }
-    if !root.exists(HARD_MOUNT_MARKER) {
-        return Some("three minutes without a Master give I/O errors to");
-    }
+    let Ok(Some(dialect)) = detect::installed_dialect(root) else {
+        return false;
+    };
 
     let label = root.read_trimmed(HARD_MOUNT_MARKER).unwrap_or_default();
-    let dialect = detect::installed_dialect(root).ok()??;
-    if label.is_empty() {
-        // Release 0.2.0 gave `mfserroronnospace` to every dialect that takes options.
-        return (!dialect.mount_options.is_empty()).then_some("full storage gives I/O errors to");
-    }
-    let is_outdated =
-        label != program_label(dialect) || (dialect.is_durable && is_other_version_installed(root));
-    is_outdated.then_some("the previous mfsmount still serves")
+    label != program_label(dialect) || (dialect.is_durable && is_other_version_installed(root))
 }
 
-/// The version of the package whose patched program serves the mount.
+/// Empty if somebody else has mounted `MooseFS`.
 fn mounted_version(root: &Sysroot) -> String {
-    let recorded = root.read_trimmed(MOUNT_VERSION_FILE);
-    recorded.unwrap_or_else(|| SECOND_SHIPPED_VERSION.to_owned())
-}
-
-/// Whether this version of `cias-moosefs` has the faults of [`DAMAGE_RISK`].
-fn has_faults(version: &str) -> bool {
-    [SECOND_SHIPPED_VERSION, THIRD_SHIPPED_VERSION].contains(&version)
-}
-
-/// Whether the mount's program has the faults of [`DAMAGE_RISK`].
-pub fn can_damage_images(root: &Sysroot) -> bool {
-    !is_patched(root) || has_faults(&mounted_version(root))
-}
-
-/// Whether the mount's program has those faults, and the installed one does not.
-fn remount_ends_damage_risk(root: &Sysroot) -> bool {
-    let is_patched_installed =
-        matches!(detect::installed_dialect(root), Ok(Some(dialect)) if dialect.is_durable);
-    let is_fix_installed = is_patched_installed
-        && matches!(detect::origin(root), Ok(MooseFsOrigin::Builder(version)) if !has_faults(&version));
-    is_fix_installed && can_damage_images(root)
+    root.read_trimmed(MOUNT_VERSION_FILE).unwrap_or_default()
 }
 
 fn is_other_version_installed(root: &Sysroot) -> bool {
@@ -98,7 +94,7 @@ fn write_marker(root: &Sysroot, file: &str, text: &str) -> Result<()> {
 
 /// Records that the next mount is of this release. Call this while nothing is mounted.
 pub(super) fn mark_current(root: &Sysroot, dialect: &Dialect) -> Result<()> {
-    files::remove(&root.path(BUSY_MOUNT_MARKER))?;
+    forget_busy(root)?;
     if let Ok(MooseFsOrigin::Builder(version)) = detect::origin(root) {
         write_marker(root, MOUNT_VERSION_FILE, &version)?;
     }
@@ -110,16 +106,20 @@ pub(super) fn mark_busy(root: &Sysroot) -> Result<()> {
     write_marker(root, BUSY_MOUNT_MARKER, "")
 }
 
+/// Lets the next `cias run` try again to replace a mount that was busy.
+pub fn forget_busy(root: &Sysroot) -> Result<()> {
+    files::remove(&root.path(BUSY_MOUNT_MARKER))
+}
+
 /// Whether the mount is old and can be replaced without disturbing anybody.
 pub fn can_be_replaced(root: &Sysroot) -> bool {
-    let is_old = flaw(root).is_some() || open_mounts::predates_password(root);
+    let is_old = is_outdated(root) || open_mounts::predates_password(root);
     is_old && !root.exists(BUSY_MOUNT_MARKER) && mount_users(root).is_empty()
 }
 
 /// A warning that names the guests at risk, if the mount is old and cannot be replaced now.
 pub fn warning(root: &Sysroot) -> Option<String> {
-    let flaw = flaw(root)?;
-    if can_be_replaced(root) {
+    if !is_outdated(root) || can_be_replaced(root) {
         return None;
     }
 
@@ -128,23 +128,30 @@ pub fn warning(root: &Sysroot) -> Option<String> {
         users.push("whatever keeps it busy".to_owned());
         "reboot this node"
     } else {
-        "it is mounted again by itself once nothing uses it, as after `cias maintenance on`"
+        "it is mounted again by itself once nothing uses it, so run `cias maintenance on` here, \
+         shut those down for a minute, or reboot this node"
     };
-    let risk = if remount_ends_damage_risk(root) {
-        DAMAGE_RISK
+    let risk = if mounted_version(root) == FAULTY_VERSION {
+        format!("; until then, {LOSS_RISK}")
     } else {
-        ""
+        String::new()
     };
     Some(format!(
-        "{MFS_MOUNT_POINT} was mounted by an earlier release, so {flaw} {}: {remedy}{risk}",
+        "{MFS_MOUNT_POINT} was mounted by an earlier release, so the previous mfsmount still serves \
+         {}: {remedy}{risk}",
         users.join(", ")
     ))
 }
 
-/// Whether the mount runs the patched program. Unlike [`can_be_replaced`], this reads one small file.
+/// Whether the mount runs the patched program.
 pub fn is_patched(root: &Sysroot) -> bool {
     root.read_trimmed(HARD_MOUNT_MARKER)
         .is_some_and(|label| label == "patched")
+}
+
+/// Whether the mount's program can lose writes. Unlike [`is_outdated`], this reads only small files.
+pub fn has_known_faults(root: &Sysroot) -> bool {
+    !is_patched(root) || mounted_version(root) == FAULTY_VERSION
 }
 
 fn is_on_mount(path: &str) -> bool {
@@ -176,6 +183,18 @@ pub(super) fn processes_on_mount(root: &Sysroot) -> Vec<String> {
     processes
 }
 
+/// The images and directories on the mount that the kernel holds for loop devices and other mounts.
+pub(super) fn paths_held_by_kernel(root: &Sysroot) -> Vec<String> {
+    let images = root
+        .list_dir("/sys/block")
+        .into_iter()
+        .filter_map(|device| root.read_trimmed(&format!("/sys/block/{device}/loop/backing_file")));
+    images
+        .chain(mounts::all(root).into_iter().map(|mount| mount.source))
+        .filter(|path| is_on_mount(path) || path.starts_with(DETACHED_IMAGES_DIR))
+        .collect()
+}
+
 /// The guests and programs that use the mount.
 fn mount_users(root: &Sysroot) -> BTreeSet<String> {
     let mut users: BTreeSet<String> = processes_on_mount(root)
@@ -183,16 +202,10 @@ fn mount_users(root: &Sysroot) -> BTreeSet<String> {
         .map(|pid| describe_process(root, pid))
         .collect();
 
-    // OpenVZ mounts a container's private directory at a directory that has the container's number
-    // as its name.
-    for mount in mounts::all(root)
-        .iter()
-        .filter(|mount| mount.fs_type == "simfs" && is_on_mount(&mount.source))
-    {
-        users.insert(format!(
-            "container {}",
-            mount.point.rsplit('/').next().unwrap_or_default()
-        ));
+    // A container has its files or its images in a directory that has its number as the name.
+    for path in paths_held_by_kernel(root) {
+        let container = path.split('/').find_map(|name| name.parse::<u32>().ok());
+        users.insert(container.map_or(path, |id| format!("container {id}")));
     }
     users
 }
@@ -223,13 +236,29 @@ mod tests {
 
     const MOUNTED: &str = "mfs#cias-pve-master:9421 /mnt/mfs fuse rw 0 0\n";
 
+    const CURRENT_VERSION: &str = "4.57.5-1+cias5";
+
+    fn install(root: &Sysroot, version: &str) {
+        let status = testing::dpkg_status(&V4, version);
+        put(&root.path("/var/lib/dpkg/status"), status);
+    }
+
+    /// Mounts with the package of `version`, and then installs [`CURRENT_VERSION`].
+    fn mount_before_upgrade(root: &Sysroot, version: &str) {
+        install(root, version);
+        mark_current(root, &V4).unwrap();
+        put(&root.path("/proc/mounts"), MOUNTED);
+        assert!(!is_outdated(root));
+        install(root, CURRENT_VERSION);
+    }
+
     #[test]
     fn an_old_mount_is_replaced_only_while_nothing_uses_it_and_its_users_are_named() {
         let tree = Tree::from_text(
             "/proc/7/fd/\n/proc/8/comm = bash\n/proc/9/fd/\n/var/run/qemu-server/101.pid = 7\n/var/run/qemu-server/102.pid = 9\n",
         );
         let root = tree.root();
-        put(&root.path("/proc/mounts"), MOUNTED);
+        mount_before_upgrade(&root, FAULTY_VERSION);
         files::symlink(&root.path("/proc/9/fd/4"), "/mnt/mfs2/vm-102-disk-1.raw").unwrap();
         assert_eq!((can_be_replaced(&root), warning(&root)), (true, None));
 
@@ -245,78 +274,60 @@ mod tests {
         assert!(!can_be_replaced(&root));
         let message = warning(&root).unwrap();
         assert!(
-            message.contains("I/O errors to VM 101, VM 102, bash, container 103: "),
+            message.contains("still serves VM 101, VM 102, bash, container 103: "),
             "{message}"
         );
 
-        let status = testing::dpkg_status(&V4, "4.57.5-1+cias2");
-        put(&root.path("/var/lib/dpkg/status"), status);
-        put(&root.path(HARD_MOUNT_MARKER), "");
-        assert!(
-            warning(&root)
-                .unwrap()
-                .contains("full storage gives I/O errors to VM 101")
-        );
         mark_current(&root, &DEBIAN_V4).unwrap();
-        assert!(
-            warning(&root)
-                .unwrap()
-                .contains("previous mfsmount still serves VM 101")
-        );
-
+        assert!(warning(&root).is_some());
         mark_current(&root, &V4).unwrap();
         assert_eq!((can_be_replaced(&root), warning(&root)), (false, None));
     }
 
     #[test]
-    fn a_patched_mount_is_old_once_a_newer_package_is_installed() {
-        let tree = Tree::from_text(&format!("{HARD_MOUNT_MARKER} = patched\n"));
-        let root = tree.root();
-        put(&root.path("/proc/mounts"), MOUNTED);
-        let install = |version| {
-            let status = testing::dpkg_status(&V4, version);
-            put(&root.path("/var/lib/dpkg/status"), status);
-        };
+    fn a_loop_device_uses_the_mount_also_from_another_mount_namespace() {
+        for (image, is_user, serves_guests) in [
+            ("/mnt/mfs/a/images/110/vm-110-disk-0.raw", true, true),
+            ("/a/images/110/vm-110-disk-0.raw", true, true),
+            ("/mnt/mfs/a/template/iso/tools.iso", true, false),
+            ("/var/lib/vz/images/110/vm-110-disk-0.raw", false, false),
+        ] {
+            let tree = Tree::from_text(&format!("/sys/block/loop0/loop/backing_file = {image}\n"));
+            let root = tree.root();
+            mount_before_upgrade(&root, FAULTY_VERSION);
 
-        install(SECOND_SHIPPED_VERSION);
-        assert!(!can_be_replaced(&root));
-        for version in ["4.57.5-1+cias3", "4.57.5-1+cias4"] {
-            install(version);
-            assert!(can_be_replaced(&root), "{version}");
-            mark_current(&root, &V4).unwrap();
-            assert!(!can_be_replaced(&root), "{version}");
+            assert_eq!(can_be_replaced(&root), !is_user, "{image}");
+            let facts = MountFacts::read(&root);
+            assert_eq!(facts.serves_guests, serves_guests, "{image}");
+            assert_eq!(facts.version.as_deref(), Some(FAULTY_VERSION));
         }
     }
 
     #[test]
-    fn the_warning_names_the_risk_of_damage_only_if_a_new_mount_ends_it() {
-        for (mounted, installed, wanted) in
-            [(2, 4, true), (3, 4, true), (2, 3, false), (4, 5, false)]
-        {
-            let tree = Tree::from_text(&format!(
-                "{HARD_MOUNT_MARKER} = patched\n{MOUNT_VERSION_FILE} = 4.57.5-1+cias{mounted}\n"
-            ));
+    fn the_warning_names_the_risk_only_of_the_faulty_version() {
+        for (mounted, wanted) in [(FAULTY_VERSION, true), ("4.57.5-1+cias6", false)] {
+            let tree = Tree::from_text("");
             let root = tree.root();
-            put(&root.path("/proc/mounts"), MOUNTED);
-            let status = testing::dpkg_status(&V4, &format!("4.57.5-1+cias{installed}"));
-            put(&root.path("/var/lib/dpkg/status"), status);
+            mount_before_upgrade(&root, mounted);
             mark_busy(&root).unwrap();
 
             let warning = warning(&root).unwrap();
-            assert_eq!(warning.contains("can damage"), wanted, "{warning}");
+            assert_eq!(warning.contains(LOSS_RISK), wanted, "{warning}");
+            assert_eq!(has_known_faults(&root), wanted);
         }
     }
 
     #[test]
-    fn a_mount_that_the_kernel_found_busy_is_left_alone() {
+    fn a_mount_that_the_kernel_found_busy_is_left_alone_until_that_is_forgotten() {
         let tree = Tree::from_text("");
-        put(&tree.root().path("/proc/mounts"), MOUNTED);
-        mark_busy(&tree.root()).unwrap();
-        assert!(!can_be_replaced(&tree.root()));
-        assert!(
-            warning(&tree.root())
-                .unwrap()
-                .ends_with("whatever keeps it busy: reboot this node")
-        );
+        let root = tree.root();
+        mount_before_upgrade(&root, FAULTY_VERSION);
+        mark_busy(&root).unwrap();
+        assert!(!can_be_replaced(&root));
+        let warning = warning(&root).unwrap();
+        assert!(warning.contains("whatever keeps it busy: reboot this node"));
+
+        forget_busy(&root).unwrap();
+        assert!(can_be_replaced(&root));
     }
 }

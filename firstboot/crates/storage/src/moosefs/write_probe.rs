@@ -12,9 +12,9 @@ use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{Context, Result, ensure};
+use cias_host::files;
 use cias_host::system::{Sysroot, System};
 use cias_host::wait::Wait;
-use cias_host::{files, mounts};
 use cias_state::journal;
 use nix::fcntl::OFlag;
 use nix::sys::statvfs::statvfs;
@@ -140,13 +140,7 @@ pub(super) fn is_only_user(root: &Sysroot) -> bool {
         return false;
     };
 
-    let images = root
-        .list_dir("/sys/block")
-        .into_iter()
-        .filter_map(|device| root.read_trimmed(&format!("/sys/block/{device}/loop/backing_file")));
-    let mut sources = images.chain(mounts::all(root).into_iter().map(|mount| mount.source));
-
-    !sources.any(|source| source.starts_with(MFS_MOUNT_POINT))
+    old_mount::paths_held_by_kernel(root).is_empty()
         && old_mount::processes_on_mount(root) == [probe.to_string()]
 }
 

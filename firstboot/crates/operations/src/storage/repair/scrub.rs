@@ -122,8 +122,8 @@ fn obstacle(local_node: &LocalNode) -> Result<Option<&'static str>> {
     if !detect::installed_dialect(root)?.is_some_and(|dialect| dialect.is_durable) {
         return Ok(Some("only the MooseFS of CIAS is scrubbed"));
     }
-    // In an old mount, even a `stat` can race with the writes to a growing image.
-    if !mount_point::is_moosefs_mounted(root) || old_mount::can_damage_images(root) {
+    // In an unpatched mount, even a `stat` can race with the writes to a growing image.
+    if !mount_point::is_moosefs_mounted(root) || !old_mount::is_patched(root) {
         return Ok(Some("the scrub waits for a mount of this release"));
     }
     if !liveness::is_writable(root) {

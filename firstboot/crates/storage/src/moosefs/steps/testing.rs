@@ -373,7 +373,7 @@ pub(super) fn fake_node(dialect: &'static Dialect) -> Arc<FakeNode> {
     join(tree.path(), "pve-rack-a-0-1", 1, &[("pve-rack-a-0-1", 1)]);
 
     let version = match dialect.version {
-        "4." => "4.57.5-1+cias4",
+        "4." => "4.57.5-1+cias5",
         "3.0." => "3.0.117-1",
         _ => "1.6.27-5",
     };
