@@ -11,7 +11,7 @@ use cias_operations::maintenance::{self, site_maintenance};
 use cias_operations::recovery::{rebuild, revert};
 use cias_operations::settings::{apply, chunkserver_auth, rotate};
 use cias_operations::storage::repair;
-use cias_operations::upgrades::upgrade;
+use cias_operations::upgrades::upgrade::{self, UpgradeOptions};
 use cias_operations::watch::{self, Watcher};
 use cias_operations::{
     Confirmation, LocalNode, OperationReport, run_cluster_operation, run_operation, serve_request,
@@ -235,11 +235,12 @@ Examples:
     ///
     /// Goes node by node, the Master last, while guests run. A node that does not work with it gets
     /// its old version back, and the rest are left alone. With the package cias-moosefs, it restarts
-    /// one storage daemon after another, and continues where an earlier run has stopped. Needs
-    /// root.
+    /// one storage daemon after another. Then each node whose guests can all migrate live goes into
+    /// maintenance, replaces its mount, and gets them back. The other nodes keep their old mounts,
+    /// which `cias doctor` reports. A repeated command does what is left. Needs root.
     ///
     /// For Proxmox's and Debian's packages, use `cias update`.
-    #[command(after_long_help = after_help(&["cias upgrade cias-firstboot_0.5.0_amd64.deb", "cias upgrade cias-moosefs_4.57.5-1+cias4_amd64.deb", "cias upgrade --back"]))]
+    #[command(after_long_help = after_help(&["cias upgrade cias-firstboot_0.5.0_amd64.deb", "cias upgrade cias-moosefs_4.57.5-1+cias5_amd64.deb", "cias upgrade --back"]))]
     Upgrade {
         /// The package
         #[arg(value_name = "DEB", required_unless_present = "back")]
@@ -250,6 +251,9 @@ Examples:
         /// Install cias-moosefs without comparing the copies of all files first
         #[arg(long, conflicts_with = "back")]
         force: bool,
+        /// Shut down guests that cannot migrate live while their node replaces its mount
+        #[arg(long, conflicts_with = "back")]
+        stop_guests: bool,
         #[command(flatten)]
         confirm: ConfirmArgs,
     },
@@ -445,13 +449,18 @@ pub(super) fn dispatch(root: &Sysroot, operation: OperationCommand) -> Result<()
         OperationCommand::Upgrade {
             package,
             force,
+            stop_guests,
             confirm,
             ..
         } => confirm.run(root, "upgrade", |local_node| {
+            let options = UpgradeOptions {
+                is_forced: force,
+                stops_guests: stop_guests,
+            };
             upgrade::run(
                 local_node,
                 package.as_deref(),
-                force,
+                options,
                 confirm.confirmation(),
             )
         }),

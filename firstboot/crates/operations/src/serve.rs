@@ -11,6 +11,7 @@ use cias_platform::command;
 use cias_site::installed;
 use cias_state::journal;
 use cias_storage::backup;
+use cias_storage::moosefs::old_mount::MountFacts;
 use serde_json::Value;
 
 use crate::common::local_node::{Confirmation, LocalNode, OPERATIONS_LOG};
@@ -147,6 +148,7 @@ fn handle_request(local_node: &LocalNode, request: AnyRequest) -> Result<Value> 
         RestartWebServices => ticket_key::restart_web_services(local_node.system),
         CanAuthenticate => chunkserver_auth::can_authenticate(local_node),
         GetMooseFsState => moosefs_upgrade::local_state(local_node),
+        GetMountFacts => Ok(MountFacts::read(local_node.root)),
         UpgradeMooseFs(step) => moosefs_upgrade::execute_step(local_node, &step),
         InspectChunks(ids) => repair::inspect(local_node, &ids),
         KeepOriginals(ids) => repair::keep_originals(local_node, &ids),

@@ -1,4 +1,5 @@
-//! The record of an unfinished `cias update`. It is on pmxcfs, so that any node can resume it.
+//! The record of an unfinished `cias update`, or of the turns in which `cias upgrade` replaces the
+//! mounts. It is on pmxcfs, so that any node can resume it.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -32,6 +33,9 @@ pub struct UpdateRecord {
     /// The ids of the problems that the cluster had when the command was typed.
     #[serde(default)]
     pub known_problems: BTreeSet<String>,
+    /// The turns are those of an upgrade of `MooseFS`: a node gets a new mount, and no packages.
+    #[serde(default)]
+    pub replaces_mounts: bool,
     pub failure: Option<String>,
     /// Unix time.
     pub saved_at: u64,
@@ -62,6 +66,15 @@ impl UpdateRecord {
         pmxcfs::require_mounted(root)?;
         files::remove(&root.path(UNFINISHED_UPDATE))?;
         durability::sync_pmxcfs(root)
+    }
+
+    /// The command that resumes the work.
+    pub fn command(&self) -> &'static str {
+        if self.replaces_mounts {
+            "cias upgrade cias-moosefs_*.deb"
+        } else {
+            "cias update"
+        }
     }
 
     /// For messages: ` at NODE`, or nothing between two nodes.

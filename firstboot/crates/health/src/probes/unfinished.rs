@@ -35,11 +35,11 @@ pub(super) fn check_update(system: &System, node: &ProbedNode) -> Result<Outcome
     if !node.is_master {
         return Ok(Some(Vec::new()));
     }
-    let problem = UpdateRecord::read(&system.root)?.and_then(|record| record.problem());
-    let finding = |message| {
-        Problem::of_kind(FindingKind::Release, "update", message).with_command("cias update")
-    };
-    Ok(Some(Vec::from_iter(problem.map(finding))))
+    let finding = UpdateRecord::read(&system.root)?.and_then(|record| {
+        let problem = Problem::of_kind(FindingKind::Release, "update", record.problem()?);
+        Some(problem.with_command(record.command()))
+    });
+    Ok(Some(Vec::from_iter(finding)))
 }
 
 /// A maintenance of the whole site, which is easily forgotten.

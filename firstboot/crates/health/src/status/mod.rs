@@ -375,7 +375,12 @@ fn read_health(root: &Sysroot, votes: Option<&ElectionStatus>) -> Option<Vec<Pro
 
 fn read_update_problem(root: &Sysroot) -> Option<String> {
     match UpdateRecord::read(root) {
-        Ok(record) => Some(format!("{}; `cias update` resumes it", record?.problem()?)),
+        Ok(None) => None,
+        Ok(Some(record)) => Some(format!(
+            "{}; `{}` resumes it",
+            record.problem()?,
+            record.command()
+        )),
         Err(error) => Some(format!("the state of the update is unknown: {error:#}")),
     }
 }

@@ -18,6 +18,7 @@ use cias_platform::guests::GuestKind;
 use cias_state::update::UpdateRecord;
 use cias_storage::moosefs::chunk_file::BlockChecksums;
 use cias_storage::moosefs::detect::MooseFsOrigin;
+use cias_storage::moosefs::old_mount::MountFacts;
 use cias_storage::recovery::store::FoundBundle;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -162,6 +163,7 @@ requests! {
     /// Install this package, which is in base64, or roll back. The reply is the installed version.
     "upgrade" => InstallPackage(package: Option<String>) -> String;
     "moosefs-state" => GetMooseFsState -> MooseFsState;
+    "mount-facts" => GetMountFacts -> MountFacts;
     "upgrade-moosefs" => UpgradeMooseFs(step: MooseFsUpgradeStep) -> ();
 }
 
@@ -175,6 +177,7 @@ impl AnyRequest {
             | Self::IsOnMains
             | Self::PowerOff
             | Self::GetMooseFsState
+            | Self::GetMountFacts
             | Self::GetBootState
             | Self::GetVersions => Duration::from_mins(1),
             Self::IsInSiteMaintenance | Self::SetSiteMaintenance(_) => Duration::from_mins(2),
@@ -239,6 +242,9 @@ pub(crate) struct PlannedMigration {
     pub(crate) id: u32,
     pub(crate) kind: GuestKind,
     pub(crate) to: String,
+    /// The guest has left under [`StopConsent::LiveOnly`], which also holds for its return.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_live_only: bool,
 }
 
 /// What a guest's new node does with it.
@@ -473,6 +479,9 @@ pub(crate) struct EvacuationOptions {
     pub(crate) consent: StopConsent,
     /// The plan is for a later turn of an update, by which no node has an older QEMU than this one.
     pub(crate) ignores_qemu: bool,
+    /// The node only gets a new mount, so the cluster keeps its votes and its copies of chunks.
+    #[serde(default)]
+    pub(crate) stays_up: bool,
 }
 
 /// Which guests the administrator allows to be shut down if they cannot move.
@@ -481,6 +490,8 @@ pub(crate) struct EvacuationOptions {
 pub(crate) enum StopConsent {
     #[default]
     NoGuest,
+    /// None, and neither may a guest be shut down in order to move.
+    LiveOnly,
     /// Those that the plan of the unfinished update has named.
     OfUpdate,
     AnyGuest,
@@ -489,7 +500,7 @@ pub(crate) enum StopConsent {
 impl StopConsent {
     pub(crate) fn covers(self, root: &Sysroot, id: u32) -> Result<bool> {
         Ok(match self {
-            Self::NoGuest => false,
+            Self::NoGuest | Self::LiveOnly => false,
             Self::OfUpdate => {
                 UpdateRecord::read(root)?.is_some_and(|it| it.stoppable_guests.contains(&id))
             }
@@ -513,6 +524,8 @@ pub(crate) enum UpdateStep {
     Download,
     EvacuateWith(EvacuationOptions),
     Install,
+    /// Mount `MooseFS` again. An old mount that stays in use is no failure.
+    ReplaceMount,
     Reboot,
     Converge,
     EndMaintenance,

@@ -171,6 +171,7 @@ fn hand_everything_over(
         local_node,
         &local_node.identity.name,
         &evacuation.guests.moves,
+        request::StopConsent::NoGuest,
     )?;
     let mut done = evacuation.execute(local_node)?;
     done.follow_ups = follow_ups;

@@ -17,7 +17,7 @@ use cias_guests::inventory::{self, Targets};
 use cias_guests::local::control;
 use cias_guests::obstacles::{inspect_guest, objection_of_target, obstacles_to_any_action};
 use cias_guests::restore::DISK_COPY_TIMEOUT;
-use cias_guests::{Guest, GuestMove, Intent, Inventory, MoveMethod, Plan, Refusal};
+use cias_guests::{Guest, GuestMove, GuestState, Intent, Inventory, MoveMethod, Plan, Refusal};
 use cias_host::files;
 use cias_master::switch;
 use cias_platform::cluster::members::Members;
@@ -28,7 +28,7 @@ use cias_storage::moosefs::diskless::is_diskless;
 
 use crate::common::local_node::{LocalNode, refused};
 use crate::common::report::{OperationReport, size_and_duration};
-use crate::common::request::{self, EvacuationOptions, PlannedMigration};
+use crate::common::request::{self, EvacuationOptions, PlannedMigration, StopConsent};
 
 /// Where earlier releases record the migration of a running guest.
 const EARLIER_MIGRATION: &str = "/var/lib/cias/trip.json";
@@ -339,6 +339,14 @@ fn plan_migrations(
     shown: Option<&Plan>,
     options: EvacuationOptions,
 ) -> Result<Plan> {
+    for guest in &mut inventory.guests {
+        let is_stopped_by_move = guest.state == GuestState::Running && !guest.can_migrate_live;
+        if options.consent == StopConsent::LiveOnly && is_stopped_by_move {
+            let obstacle = "it would be shut down for that, which needs --stop-guests";
+            guest.obstacles.push(obstacle.to_owned());
+        }
+    }
+
     let mut asked = BTreeSet::new();
     loop {
         let plan = match shown {
@@ -422,18 +430,19 @@ fn refresh_gateway_archives(local_node: &LocalNode, gateway: u32) -> Result<()> 
 
 /// The move of one guest of this node to a given node, and the bytes that it copies.
 fn plan_migration(local_node: &LocalNode, wanted: &PlannedMigration) -> Result<(GuestMove, u64)> {
-    let &PlannedMigration { id, kind, ref to } = wanted;
+    let &PlannedMigration {
+        id, kind, ref to, ..
+    } = wanted;
     let is_running = control::is_running(local_node.system, kind, id)?;
     let (guest, bytes) = inspect_guest(&local_node.move_executor()?, kind, id, is_running)?;
     let inventory = inventory::for_target(local_node.root, guest, to)?;
 
-    let mut plan = plan_migrations(
-        local_node,
-        inventory,
-        &Intent::MigrateTo(to.clone()),
-        None,
-        EvacuationOptions::default(),
-    )?;
+    let mut options = EvacuationOptions::default();
+    if wanted.is_live_only {
+        options.consent = StopConsent::LiveOnly;
+    }
+    let intent = Intent::MigrateTo(to.clone());
+    let mut plan = plan_migrations(local_node, inventory, &intent, None, options)?;
     let planned = plan
         .moves
         .pop()

@@ -79,6 +79,7 @@ fn send_step(
                 id,
                 kind,
                 to: to.clone(),
+                is_live_only: false,
             };
             local_node.request(peer, request::SendGuestWithoutOverwriting(migration))?;
         }

@@ -29,6 +29,7 @@ pub(crate) fn mark_in_maintenance(
     local_node: &LocalNode,
     name: &str,
     new_migrations: &[GuestMove],
+    consent: StopConsent,
 ) -> Result<()> {
     let file = peers::maintenance_marker(name);
     let mut migrations: Vec<PlannedMigration> =
@@ -38,6 +39,7 @@ pub(crate) fn mark_in_maintenance(
         id: new.id,
         kind: new.kind,
         to: new.to.clone(),
+        is_live_only: consent == StopConsent::LiveOnly,
     }));
 
     pmxcfs::write_shared(
@@ -96,12 +98,12 @@ pub fn begin(
             } else {
                 StopConsent::NoGuest
             },
-            ignores_qemu: false,
+            ..EvacuationOptions::default()
         };
         done = evacuate_this_node(local_node, is_forced, options, confirmation)?;
     } else {
         if confirmation != Confirmation::DryRun {
-            mark_in_maintenance(local_node, &name, &[])?;
+            mark_in_maintenance(local_node, &name, &[], StopConsent::NoGuest)?;
         }
         if local_node.wait_for_master()?.is_reachable(&name) {
             done.follow_ups
@@ -145,7 +147,7 @@ pub(crate) fn evacuate_this_node(
                 Evacuation::plan_with(local_node, false, Some(&evacuation.guests), options)?;
         }
     }
-    mark_in_maintenance(local_node, name, &evacuation.guests.moves)?;
+    mark_in_maintenance(local_node, name, &evacuation.guests.moves, options.consent)?;
 
     // A node of release 0.3.0 may have begun its own maintenance meanwhile, and counted on this node's copies.
     let is_new = |other: &String| other != name && !marked_before.contains(other);
@@ -262,7 +264,12 @@ fn bring_all_back(
     let mut done = OperationReport::default();
     let mut returns = Vec::new();
     let mut bytes = BTreeMap::new();
-    for PlannedMigration { id, kind, to } in migrations {
+    let mut live_only = BTreeSet::new();
+    for migration in migrations {
+        let PlannedMigration { id, kind, to, .. } = migration;
+        if migration.is_live_only {
+            live_only.insert(id);
+        }
         // A guest that has moved on since stays where it is.
         let config_file = kind.config_file(&to, id);
         let is_there = root.try_exists(&config_file)? && members.iter().any(|it| it.name == to);
@@ -293,7 +300,10 @@ fn bring_all_back(
     }
 
     // A guest that fails to return must not keep the others away.
-    let try_return = |planned: &GuestMove| Ok(bring_back(local_node, planned, is_dry_run));
+    let try_return = |planned: &GuestMove| {
+        let is_live_only = live_only.contains(&planned.id);
+        Ok(bring_back(local_node, planned, is_live_only, is_dry_run))
+    };
     for result in parallel::migrate_all(local_node.system, &returns, &bytes, try_return)? {
         match result {
             Ok(line) => done.steps.extend(line),
@@ -308,13 +318,18 @@ fn bring_all_back(
 fn bring_back(
     local_node: &LocalNode,
     planned: &GuestMove,
+    is_live_only: bool,
     is_dry_run: bool,
 ) -> Result<Option<String>> {
     let root = local_node.root;
     let GuestMove { id, kind, .. } = *planned;
     let host = &peers::find(root, &planned.from)?;
-    let to = planned.to.clone();
-    let migration = PlannedMigration { id, kind, to };
+    let migration = PlannedMigration {
+        id,
+        kind,
+        to: planned.to.clone(),
+        is_live_only,
+    };
     if is_dry_run {
         let line = local_node.request(host, request::PlanMigration(migration))?;
         return Ok(Some(line));

@@ -2,8 +2,8 @@
 //!
 //! All nodes get the package first, so that whichever is elected next runs the new metadata server.
 //! That server is restarted before any chunkserver, because Debian's may take the stale copy of a
-//! chunkserver that stops for current. Nothing is recorded: dpkg and the running processes show what
-//! an interrupted upgrade has left to do.
+//! chunkserver that stops for current. dpkg and the running processes show what an interrupted
+//! upgrade has left of that. [The mounts](MountReplacement) come last.
 
 use std::time::Duration;
 
@@ -24,6 +24,8 @@ use cias_storage::moosefs::detect::{self, MooseFsOrigin};
 use cias_storage::moosefs::old_mount;
 use nix::sys::signal::{Signal, kill};
 
+use super::update::mounts::MountReplacement;
+use super::upgrade::UpgradeOptions;
 use crate::common::local_node::{Confirmation, LocalNode, SETTLE_TIMEOUT, confirm, refused};
 use crate::common::report::OperationReport;
 use crate::common::request::{self, MooseFsState, MooseFsUpgradeStep};
@@ -38,6 +40,9 @@ const STORAGE_TIMEOUT: Duration = Duration::from_mins(15);
 /// A chunk that gets a new version just then cannot be compared.
 const COMPARISON_ATTEMPTS: usize = 3;
 
+const PRECONDITION: &str =
+    "MooseFS is upgraded only while all nodes are up, and after cias-firstboot has been";
+
 const UNCOMPARED_WARNING: &str = "--force skips the comparison of copies, so MooseFS may keep the \
     worse of two that differ: if a node has ever crashed or lost power, check the guests' disks";
 
@@ -46,10 +51,9 @@ pub(super) fn run(
     local_node: &LocalNode,
     version: &str,
     package: &[u8],
-    is_forced: bool,
+    options: UpgradeOptions,
     confirmation: Confirmation,
 ) -> Result<OperationReport> {
-    let _lock = local_node.lock_operations()?;
     let members = local_node.refresh_peers()?;
 
     let mut plan = OperationReport::default();
@@ -65,42 +69,68 @@ pub(super) fn run(
         }
     }
 
-    let mut done = OperationReport::default();
     if !to_update.is_empty() {
         plan.steps.push(
             "the metadata server restarts, and then one chunkserver after another: guests wait for \
              some seconds each time, and the Master may change"
                 .to_owned(),
         );
-        if needs_comparison && is_forced {
-            plan.follow_ups.push(UNCOMPARED_WARNING.to_owned());
-            done.follow_ups.push(UNCOMPARED_WARNING.to_owned());
-        } else if needs_comparison {
-            require_equal_copies(local_node)
-                .context("comparing the copies, which --force skips")?;
-        }
-        if !confirm(confirmation, &plan, "yes")? {
-            return Ok(plan);
-        }
+    }
+    let mounts = MountReplacement::plan(local_node, &members, version, options.stops_guests)
+        .context(PRECONDITION)?;
+    plan.append(mounts.plan.clone());
+
+    // A node takes this lock by itself to plan or to make its guests' moves.
+    let lock = local_node.lock_operations()?;
+    let mut done = OperationReport::default();
+    if needs_comparison && options.is_forced {
+        plan.follow_ups.push(UNCOMPARED_WARNING.to_owned());
+        done.follow_ups.push(UNCOMPARED_WARNING.to_owned());
+    } else if needs_comparison {
+        require_equal_copies(local_node).context("comparing the copies, which --force skips")?;
+    }
+    let has_work = !to_update.is_empty() || mounts.has_work();
+    if has_work && !confirm(confirmation, &plan, "yes")? {
+        return Ok(plan);
+    }
+    if !to_update.is_empty() {
         update_nodes(local_node, &to_update, package)
             .context("the upgrade of MooseFS is unfinished, and the same command continues it")?;
     }
+    drop(lock);
 
+    done.follow_ups.extend(mounts.execute(local_node)?);
     for peer in &members {
-        let name = &peer.name;
-        let state = state_of(local_node, peer)?;
-        let (work, line) = plan_node(name, &state, version)?;
-        if work != NodeWork::Nothing {
-            return Err(ErrorClass::TryLater.error(format!(
-                "{name} still runs the previous MooseFS: repeat the command"
-            )));
-        }
-        done.steps.push(line);
-        if let Some(warning) = state.mount_warning {
-            done.follow_ups.push(format!("{name}: {warning}"));
-        }
+        done.append(report_outcome(local_node, peer, version)?);
     }
     Ok(done)
+}
+
+/// What `peer` runs now. Fails if its daemons lack `version`.
+fn report_outcome(
+    local_node: &LocalNode,
+    peer: &ClusterPeer,
+    version: &str,
+) -> Result<OperationReport> {
+    let name = &peer.name;
+    let state = state_of(local_node, peer)?;
+    let (work, line) = plan_node(name, &state, version)?;
+    if work != NodeWork::Nothing {
+        return Err(ErrorClass::TryLater.error(format!(
+            "{name} still runs the previous MooseFS: repeat the command"
+        )));
+    }
+
+    let mut report = OperationReport::from_steps([line]);
+    let mounted = local_node.request(peer, request::GetMountFacts)?.version;
+    if mounted.as_deref() == Some(version) {
+        report.steps.push(format!("{name} has the new mount"));
+    } else if !matches!(state.origin, MooseFsOrigin::Absent) {
+        let warning = state.mount_warning.as_deref();
+        let warning = warning.unwrap_or("it has no new mount yet: `cias doctor` may show why");
+        report.follow_ups.push(format!("{name}: {warning}"));
+    }
+    Ok(report)
 }
 
 /// Whether this node shows that the new metadata server is yet to start. After `dpkg -i` by hand,
@@ -129,9 +159,9 @@ fn require_equal_copies(local_node: &LocalNode) -> Result<()> {
 }
 
 fn state_of(local_node: &LocalNode, peer: &ClusterPeer) -> Result<MooseFsState> {
-    local_node.request(peer, request::GetMooseFsState).context(
-        "MooseFS is upgraded only while all nodes are up, and after cias-firstboot has been",
-    )
+    local_node
+        .request(peer, request::GetMooseFsState)
+        .context(PRECONDITION)
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -36,12 +36,21 @@ const PREVIOUS_PACKAGE: &str = "/var/lib/cias/previous.deb";
 /// No package of ours is nearly as large.
 const MAX_PACKAGE_SIZE: u64 = 64 << 20;
 
+/// The options that concern only the package of `MooseFS`.
+#[derive(Clone, Copy)]
+pub struct UpgradeOptions {
+    /// The copies of the files are not compared.
+    pub is_forced: bool,
+    /// Guests that cannot migrate live are shut down for their node's new mount.
+    pub stops_guests: bool,
+}
+
 /// Installs the package at `path` on all nodes. Without a path, rolls the last upgrade of this
 /// program back.
 pub fn run(
     local_node: &LocalNode,
     path: Option<&Path>,
-    is_forced: bool,
+    options: UpgradeOptions,
     confirmation: Confirmation,
 ) -> Result<OperationReport> {
     let package = path
@@ -53,7 +62,7 @@ pub fn run(
                 local_node,
                 &package.version,
                 &package.bytes,
-                is_forced,
+                options,
                 confirmation,
             );
         }

@@ -2,6 +2,7 @@
 //!
 //! The node on which the command is typed coordinates. After its own reboot, its agent resumes.
 
+pub(crate) mod mounts;
 pub(crate) mod participant;
 mod plan;
 mod requests;
@@ -12,10 +13,11 @@ use anyhow::Result;
 use cias_platform::{Platform, apt};
 use cias_state::update::UpdateRecord;
 
-use self::rollout::{Rollout, RolloutEnd, UpdatedCluster};
+use self::rollout::{FOR_UPDATE, Rollout, RolloutEnd, UpdatedCluster};
 use crate::common::coordinator;
 use crate::common::local_node::{Confirmation, LocalNode, OPERATIONS_LOG, confirm, refused};
 use crate::common::report::OperationReport;
+use crate::common::request::EvacuationOptions;
 use crate::evacuation::stopped_guests;
 
 /// Begins an update, or resumes one that has stopped.
@@ -53,7 +55,7 @@ pub fn run(
     if !confirm(confirmation, &plan, "yes")? {
         return Ok(plan);
     }
-    roll_out(local_node, record)
+    roll_out(local_node, record, FOR_UPDATE)
 }
 
 /// Goes on with the update that has rebooted this node. The agent calls this.
@@ -61,7 +63,7 @@ pub fn resume_after_reboot(local_node: &LocalNode) -> Result<OperationReport> {
     let _lock = coordinator::lock_for_update(local_node)?;
     match UpdateRecord::read(local_node.root)? {
         Some(record) if record.resumes_on(local_node.root, &local_node.identity.name) => {
-            roll_out(local_node, record)
+            roll_out(local_node, record, FOR_UPDATE)
         }
         _ => Err(refused("no update waits for this node's reboot")),
     }
@@ -85,10 +87,15 @@ pub fn cancel(local_node: &LocalNode) -> Result<OperationReport> {
     Ok(report)
 }
 
-fn roll_out(local_node: &LocalNode, record: UpdateRecord) -> Result<OperationReport> {
+fn roll_out(
+    local_node: &LocalNode,
+    record: UpdateRecord,
+    evacuation: EvacuationOptions,
+) -> Result<OperationReport> {
     let mut rollout = Rollout {
         cluster: local_node,
         record,
+        evacuation,
         report: OperationReport::default(),
     };
     match rollout.run() {
@@ -125,7 +132,8 @@ fn record_failure(
         log::warn!("the failure could not be recorded: {unsaved:#}");
     }
     error.context(format!(
-        "the update has stopped{}, and `cias update` resumes it",
-        record.place()
+        "the update has stopped{}, and `{}` resumes it",
+        record.place(),
+        record.command()
     ))
 }

@@ -1,11 +1,13 @@
 //! What each node does for `cias update`. Every step can be repeated.
 
 use std::fs::File;
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 use cias_cluster::peers::{self, ClusterPeer};
 use cias_health::doctor;
 use cias_host::outcome::ErrorClass;
+use cias_host::wait::Wait;
 use cias_platform::apt::{self, PackageChange};
 use cias_platform::cluster::{conf, qdevice};
 use cias_platform::reboot;
@@ -13,6 +15,7 @@ use cias_setup::hooks;
 use cias_state::engine;
 use cias_state::update::UpdateRecord;
 use cias_status_page::promises::Problem;
+use cias_storage::moosefs::old_mount;
 use nix::fcntl::Flock;
 
 use super::safety;
@@ -21,6 +24,9 @@ use crate::common::local_node::{Confirmation, LocalNode, refused};
 use crate::common::report::OperationReport;
 use crate::common::request::{BootState, EvacuationOptions, UpdateStep};
 use crate::maintenance;
+
+/// How long the mount's last users may take to end, such as a probe or the QEMU of a guest that has left.
+const MOUNT_RELEASE_TIMEOUT: Duration = Duration::from_mins(1);
 
 pub(crate) fn boot_state(local_node: &LocalNode) -> Result<BootState> {
     Ok(BootState {
@@ -75,6 +81,7 @@ pub(crate) fn execute(local_node: &LocalNode, step: UpdateStep) -> Result<Operat
             acceptable_changes(local_node)?;
             apt::full_upgrade(local_node.system)?;
         }
+        UpdateStep::ReplaceMount => replace_mount(local_node)?,
         UpdateStep::Reboot => {
             let _lock = lock_in_maintenance(local_node)?;
             local_node.system.runner.run(&reboot::delayed_command())?;
@@ -82,6 +89,17 @@ pub(crate) fn execute(local_node: &LocalNode, step: UpdateStep) -> Result<Operat
         UpdateStep::Converge => local_node.converge()?,
     }
     Ok(OperationReport::default())
+}
+
+/// `cias run` replaces an old mount, but only at a moment when nothing uses it.
+fn replace_mount(local_node: &LocalNode) -> Result<()> {
+    let wait = Wait::new(local_node.system.runner, MOUNT_RELEASE_TIMEOUT);
+    wait.every(Duration::from_secs(5)).until(|| {
+        old_mount::forget_busy(local_node.root)?;
+        local_node.converge()?;
+        Ok(!old_mount::is_outdated(local_node.root))
+    })?;
+    Ok(())
 }
 
 fn lock_in_maintenance(local_node: &LocalNode) -> Result<[Flock<File>; 2]> {
@@ -113,8 +131,11 @@ pub(super) fn require_safe(
     record: &UpdateRecord,
     accepts_pending: bool,
 ) -> Result<()> {
+    let known = &record.known_problems;
+    // No node goes down for a new mount, so that makes no earlier problem worse.
+    let is_excused = |it: &Problem| record.replaces_mounts && known.contains(&it.id);
     let is_obstacle =
-        |it: &&Problem| safety::is_obstacle(it, &record.known_problems, accepts_pending);
+        |it: &&Problem| !is_excused(it) && safety::is_obstacle(it, known, accepts_pending);
     let Some(obstacle) = problems.iter().find(is_obstacle) else {
         return Ok(());
     };
@@ -130,12 +151,17 @@ fn evacuate(
     confirmation: Confirmation,
 ) -> Result<OperationReport> {
     let _lock = local_node.lock_operations()?;
-    require_in_service(
-        &local_node.refresh_peers()?,
-        Some(&local_node.identity.name),
-    )?;
-    require_majorities_without_this_node(local_node)?;
-    maintenance::evacuate_this_node(local_node, false, options, confirmation)
+    let me = &local_node.identity.name;
+    let mut members = local_node.refresh_peers()?;
+    if !options.stays_up {
+        require_in_service(&members, Some(me))?;
+        require_majorities_without_this_node(local_node)?;
+    } else if confirmation == Confirmation::DryRun {
+        // The end of this node's turn would end a maintenance that the administrator has begun.
+        members.retain(|peer| peer.name == *me);
+        require_in_service(&members, None)?;
+    }
+    maintenance::evacuate_this_node(local_node, options.stays_up, options, confirmation)
 }
 
 /// Refuses if a node other than the `exception` is in maintenance. It may be powered off at any time.

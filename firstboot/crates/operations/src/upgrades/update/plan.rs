@@ -88,6 +88,7 @@ pub(super) fn make(
                 StopConsent::OfUpdate
             },
             ignores_qemu: !record.remaining.is_empty(),
+            stays_up: false,
         };
         if stops_guests && (peer.in_maintenance || !work.is_empty()) {
             record
@@ -113,11 +114,7 @@ pub(super) fn make(
         plan.steps
             .extend(work.iter().map(|line| format!("{name} {line}")));
     }
-    for id in &record.stoppable_guests {
-        plan.steps.push(format!(
-            "guest {id} is OFF during its node's turn, unless it can move by then"
-        ));
-    }
+    plan.steps.extend(describe_stoppable(&record));
     if record.remaining.contains(me) && record.remaining.last() != Some(me) {
         plan.steps.push(format!(
             "if {me} reboots, this command ends before the other nodes are updated, and {me} goes on by itself"
@@ -126,8 +123,13 @@ pub(super) fn make(
     Ok((record, plan))
 }
 
+pub(super) fn describe_stoppable(record: &UpdateRecord) -> impl Iterator<Item = String> {
+    let line = |id| format!("guest {id} is OFF during its node's turn, unless it can move by then");
+    record.stoppable_guests.iter().map(line)
+}
+
 /// A node that cannot tell gets no consent, and so refuses if one of its guests cannot move.
-fn guests_to_stop(
+pub(super) fn guests_to_stop(
     local_node: &LocalNode,
     peer: &ClusterPeer,
     options: EvacuationOptions,

@@ -15,6 +15,9 @@ use crate::common::request::{self, BootState, UpdateStep};
 /// How long a server may take to reboot, or the cluster to become healthy.
 const RECOVERY_TIMEOUT: Duration = Duration::from_mins(30);
 
+/// How long the other nodes wait for their new mounts while one node's guests cannot move.
+const MOUNT_TURN_TIMEOUT: Duration = Duration::from_mins(2);
+
 /// Each attempt may have all nodes examine themselves.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -41,9 +44,11 @@ impl UpdatedCluster for LocalNode<'_> {
     }
 
     fn wait_until_passed(&self, node: &str, check: UpdateStep) -> Result<()> {
-        self.retry(RECOVERY_TIMEOUT, RETRY_INTERVAL, || {
-            self.execute(node, check)
-        })?;
+        let timeout = match check {
+            UpdateStep::PlanEvacuationWith(options) if options.stays_up => MOUNT_TURN_TIMEOUT,
+            _ => RECOVERY_TIMEOUT,
+        };
+        self.retry(timeout, RETRY_INTERVAL, || self.execute(node, check))?;
         Ok(())
     }
 

@@ -9,9 +9,10 @@ use cias_state::update::UpdateRecord;
 use crate::common::report::OperationReport;
 use crate::common::request::{BootState, EvacuationOptions, StopConsent, UpdateStep};
 
-const EVACUATION: EvacuationOptions = EvacuationOptions {
+pub(super) const FOR_UPDATE: EvacuationOptions = EvacuationOptions {
     consent: StopConsent::OfUpdate,
     ignores_qemu: false,
+    stays_up: false,
 };
 
 pub(super) trait UpdatedCluster {
@@ -37,6 +38,7 @@ pub(super) enum RolloutEnd {
 pub(super) struct Rollout<'a> {
     pub(super) cluster: &'a dyn UpdatedCluster,
     pub(super) record: UpdateRecord,
+    pub(super) evacuation: EvacuationOptions,
     pub(super) report: OperationReport,
 }
 
@@ -44,8 +46,14 @@ impl Rollout<'_> {
     /// Updates the record's current node, and then the remaining ones.
     pub(super) fn run(&mut self) -> Result<RolloutEnd> {
         while let Some(node) = self.current_or_next_node()? {
-            if self.record.boot_before.is_none() {
-                self.install(&node)?;
+            if self.record.replaces_mounts {
+                self.evacuate(&node)?;
+                log::info!("{node} replaces its mount");
+                self.execute(&node, UpdateStep::ReplaceMount)?;
+            } else if self.record.boot_before.is_none() {
+                self.evacuate(&node)?;
+                log::info!("{node} installs its packages");
+                self.execute(&node, UpdateStep::Install)?;
                 self.reboot_if_needed(&node)?;
                 if self.record.boot_before.is_some() && node == self.record.coordinator {
                     return Ok(RolloutEnd::CoordinatorReboots);
@@ -58,23 +66,32 @@ impl Rollout<'_> {
 
     /// The cluster must be healthy before each node, and after the last.
     fn current_or_next_node(&mut self) -> Result<Option<String>> {
-        if self.record.current.is_none() {
+        while self.record.current.is_none() {
             self.wait_until_passed(&self.record.coordinator, UpdateStep::CheckHealthy)?;
-            if let Some(next) = self.record.remaining.first() {
+            let Some(next) = self.record.remaining.first().cloned() else {
+                break;
+            };
+            if !self.record.replaces_mounts {
                 log::info!("{next} downloads its packages");
-                self.execute(next, UpdateStep::Download)?;
-                self.wait_until_passed(next, UpdateStep::PlanEvacuationWith(EVACUATION))?;
-                self.record.current = Some(self.record.remaining.remove(0));
+                self.execute(&next, UpdateStep::Download)?;
             }
+
+            match self.wait_until_passed(&next, UpdateStep::PlanEvacuationWith(self.evacuation)) {
+                Ok(()) => self.record.current = Some(next),
+                Err(error) if self.record.replaces_mounts => {
+                    let line = format!("{next} keeps its mount: {error:#}");
+                    self.report.follow_ups.push(line);
+                }
+                Err(error) => return Err(error),
+            }
+            self.record.remaining.remove(0);
         }
         Ok(self.record.current.clone())
     }
 
-    fn install(&self, node: &str) -> Result<()> {
+    fn evacuate(&self, node: &str) -> Result<()> {
         log::info!("{node} goes into maintenance");
-        self.execute(node, UpdateStep::EvacuateWith(EVACUATION))?;
-        log::info!("{node} installs its packages");
-        self.execute(node, UpdateStep::Install)?;
+        self.execute(node, UpdateStep::EvacuateWith(self.evacuation))?;
         Ok(())
     }
 
@@ -86,7 +103,7 @@ impl Rollout<'_> {
 
         // During the installation another node may have failed, or a guest been started on this one.
         self.wait_until_passed(node, UpdateStep::CheckNoFindings)?;
-        self.execute(node, UpdateStep::EvacuateWith(EVACUATION))?;
+        self.execute(node, UpdateStep::EvacuateWith(self.evacuation))?;
 
         log::info!("{node} reboots, because {reason}");
         self.record.boot_before = Some(state.boot_id);
@@ -95,7 +112,11 @@ impl Rollout<'_> {
     }
 
     fn return_to_service(&mut self, node: &str) -> Result<()> {
-        let mut line = format!("{node} is updated");
+        let mut line = if self.record.replaces_mounts {
+            format!("{node} has its guests back")
+        } else {
+            format!("{node} is updated")
+        };
         if let Some(boot_before) = self.record.boot_before.take() {
             let state = self.cluster.wait_for_boot(node, &boot_before)?;
             if let Some(reason) = state.reboot_reason {

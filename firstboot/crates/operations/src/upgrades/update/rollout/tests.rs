@@ -1,7 +1,7 @@
 //! Stand-in: three nodes in memory, which panic at a step that would endanger guests.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::*;
 
@@ -17,6 +17,10 @@ struct FakeCluster {
     failing_call: u32,
     needed_boots: u32,
     strands_guest: bool,
+    /// The nodes that have a new mount.
+    remounted: RefCell<BTreeSet<String>>,
+    /// The node whose guests cannot move.
+    bound_node: Option<&'static str>,
 }
 
 impl FakeCluster {
@@ -41,12 +45,37 @@ impl FakeCluster {
                 remaining,
                 ..UpdateRecord::default()
             },
+            evacuation: FOR_UPDATE,
             report: OperationReport::default(),
         };
         while rollout.run()? == RolloutEnd::CoordinatorReboots {
             rollout.record.clone_from(&self.saved.borrow());
         }
         Ok(())
+    }
+
+    /// Runs the turns of an upgrade of `MooseFS`, and returns its follow-ups.
+    fn replace_mounts(&self) -> Result<Vec<String>> {
+        let current = self.in_maintenance.borrow().clone();
+        let mut remaining = Vec::from(["a", "b", "c"].map(String::from));
+        remaining.retain(|name| {
+            !self.remounted.borrow().contains(name) && Some(name) != current.as_ref()
+        });
+        // The command takes any other maintenance for the administrator's.
+        assert!(current.is_none() || current == self.saved.borrow().current);
+        let mut rollout = Rollout {
+            cluster: self,
+            record: UpdateRecord {
+                current,
+                remaining,
+                replaces_mounts: true,
+                ..UpdateRecord::default()
+            },
+            evacuation: EvacuationOptions::default(),
+            report: OperationReport::default(),
+        };
+        rollout.run()?;
+        Ok(rollout.report.follow_ups)
     }
 
     fn boots(&self) -> Vec<u32> {
@@ -69,6 +98,13 @@ impl UpdatedCluster for FakeCluster {
                 let before = self.in_maintenance.replace(Some(node.to_owned()));
                 assert!(before.is_none_or(|other| other == node));
                 assert!(self.is_known_healthy.get() || installed.contains_key(node));
+                assert_ne!(self.bound_node, Some(node));
+            }
+            UpdateStep::PlanEvacuationWith(_) => ensure!(self.bound_node != Some(node), "bound"),
+            UpdateStep::Download => assert!(!self.saved.borrow().replaces_mounts),
+            UpdateStep::ReplaceMount => {
+                assert_eq!(self.in_maintenance.borrow().as_deref(), Some(node));
+                self.remounted.borrow_mut().insert(node.to_owned());
             }
             UpdateStep::Install | UpdateStep::Reboot => {
                 assert_eq!(self.in_maintenance.borrow().as_deref(), Some(node));
@@ -151,4 +187,35 @@ fn a_guest_that_cannot_return_stops_the_update() {
     };
     assert!(cluster.update("c").is_err());
     assert_eq!(cluster.boots(), [0]);
+}
+
+#[test]
+fn a_node_whose_guests_cannot_move_stops_an_update_but_not_the_other_nodes_new_mounts() {
+    let cluster = FakeCluster {
+        bound_node: Some("b"),
+        ..FakeCluster::default()
+    };
+    let follow_ups = cluster.replace_mounts().unwrap();
+    assert_eq!(follow_ups, ["b keeps its mount: bound"]);
+    assert_eq!(Vec::from_iter(cluster.remounted.take()), ["a", "c"]);
+
+    assert!(cluster.update("a").is_err());
+    assert_eq!(cluster.boots(), [0]);
+}
+
+#[test]
+fn the_mounts_are_replaced_after_any_failure_and_without_packages_or_reboots() {
+    for failing_call in 1..40 {
+        let cluster = FakeCluster {
+            failing_call,
+            needed_boots: 1,
+            ..FakeCluster::default()
+        };
+        if !cluster.replace_mounts().is_ok_and(|kept| kept.is_empty()) {
+            assert!(cluster.replace_mounts().unwrap().is_empty());
+        }
+
+        assert_eq!(cluster.remounted.take().len(), 3, "call {failing_call}");
+        assert!(cluster.in_maintenance.take().is_none() && cluster.boots().is_empty());
+    }
 }
