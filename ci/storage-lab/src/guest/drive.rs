@@ -2,6 +2,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
+use std::net::Shutdown;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::process::{ExitStatus, Stdio};
@@ -10,6 +11,9 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use nix::sys::signal::{Signal, kill};
+use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
+use nix::unistd::Pid;
 
 use crate::host::{Host, PATIENCE, output_of, wait_until};
 
@@ -23,10 +27,12 @@ const HANDSHAKE: &[u8] = b"\0\0\0\x03IHAVEOPT\0\0\0\x01\0\0\0\0";
 const GREETING_BYTES: usize = 18;
 const EXPORT_BYTES: usize = 10;
 
+/// The upper half has the flags of NBD, and the lower half its command.
 #[derive(Clone, Copy)]
 enum Request {
     Read = 0,
     Write = 1,
+    ForcedWrite = 0x1_0001,
     Flush = 3,
     WriteZeros = 6,
 }
@@ -39,6 +45,30 @@ pub struct Drive {
 
 /// The thread that waits for the end of QEMU.
 type Reaper = JoinHandle<io::Result<ExitStatus>>;
+
+/// Kills the QEMU of a [`Drive`] that another thread uses. That QEMU does not end by itself while
+/// this exists.
+pub struct KillSwitch(Drive);
+
+impl KillSwitch {
+    /// Sends SIGKILL, and fails the drive's requests: a killed QEMU keeps its socket open for as
+    /// long as it waits for its storage.
+    pub fn kill(&self) -> Result<()> {
+        let qemu = getsockopt(&self.0.link, PeerCredentials)?.pid();
+        kill(Pid::from_raw(qemu), Signal::SIGKILL)?;
+        Ok(self.0.link.shutdown(Shutdown::Both)?)
+    }
+
+    pub fn wait_for_end(self) -> Result<()> {
+        self.0.close()
+    }
+}
+
+/// Whether a request has failed because QEMU is gone, and not with an I/O error or a hang.
+pub(crate) fn is_end_of_qemu(error: &io::Error) -> bool {
+    use io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
+    matches!(error.kind(), UnexpectedEof | BrokenPipe | ConnectionReset)
+}
 
 pub(super) fn format_of(image: &Path) -> &'static str {
     match image.extension() {
@@ -74,7 +104,7 @@ impl Drive {
     }
 
     /// `options` are those of `qemu-nbd`.
-    pub(crate) fn open_with(host: &impl Host, image: &Path, options: &[&str]) -> Result<Self> {
+    pub fn open_with(host: &impl Host, image: &Path, options: &[&str]) -> Result<Self> {
         Ok(Self::serve(host, &image_options(image), 1, options)?.remove(0))
     }
 
@@ -82,6 +112,13 @@ impl Drive {
     pub(crate) fn close(self) -> Result<()> {
         drop(self.link);
         wait_until("the end of qemu-nbd", || self.reaper.is_finished())
+    }
+
+    pub fn kill_switch(&self) -> io::Result<KillSwitch> {
+        Ok(KillSwitch(Self {
+            link: self.link.try_clone()?,
+            reaper: Arc::clone(&self.reaper),
+        }))
     }
 
     /// Connects `depth` times to one QEMU, so that as many requests can be under way. `image` is a
@@ -152,6 +189,11 @@ impl Drive {
 
     pub fn write(&mut self, offset: u64, data: &[u8]) -> io::Result<()> {
         self.ask(Request::Write, offset, data.len(), data)
+    }
+
+    /// A write with the flag FUA, which needs no flush to be durable.
+    pub fn write_forced(&mut self, offset: u64, data: &[u8]) -> io::Result<()> {
+        self.ask(Request::ForcedWrite, offset, data.len(), data)
     }
 
     /// Asks the storage to free these bytes, as a guest's TRIM does. Unlike after a TRIM, they are

@@ -6,7 +6,7 @@ mod drive;
 mod history;
 mod workload;
 
-use std::io::{self, ErrorKind};
+use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -18,8 +18,8 @@ use anyhow::{Context, Result, ensure};
 
 pub use self::check::check_copies;
 pub(crate) use self::check::check_structure;
-pub use self::drive::Drive;
-pub(crate) use self::drive::image_options;
+pub use self::drive::{Drive, KillSwitch};
+pub(crate) use self::drive::{image_options, is_end_of_qemu};
 use self::history::{BLOCK_BYTES, History};
 pub use self::workload::{DISKS, Workload};
 use self::workload::{IMAGE_BYTES, Step};
@@ -56,11 +56,10 @@ impl Record {
     }
 
     fn note_end(&mut self, error: &io::Error) {
-        match error.kind() {
-            ErrorKind::UnexpectedEof | ErrorKind::BrokenPipe | ErrorKind::ConnectionReset => {
-                self.was_killed = true;
-            }
-            _ => self.error = Some(error.to_string()),
+        if is_end_of_qemu(error) {
+            self.was_killed = true;
+        } else {
+            self.error = Some(error.to_string());
         }
     }
 }

@@ -1,28 +1,42 @@
 //! The faults of the soak. Node 0 has the metadata server.
 
-use std::net::Ipv4Addr;
+use std::thread::sleep;
 use std::time::Duration;
 
 use anyhow::Result;
 use fastrand::Rng;
 
 use super::NODES;
-use crate::{Cluster, Daemon, Node};
-
-const EVENTS_PER_POWER_CUT: usize = 6;
+use super::network::{self, Direction};
+use super::obstacle::Obstacle;
+use crate::{Cluster, Daemon};
 
 const DATA_PORT: u16 = 9422;
 const PORTS: [u16; 3] = [9420, 9421, DATA_PORT];
 
-/// The routing table of delayed connections.
-const DELAY_TABLE: u8 = 100;
-
-/// How long the answers to delayed requests are lost after those have arrived.
-const ANSWER_LOSS_TIME: Duration = Duration::from_secs(1);
+/// How long writes wait before a power cut or a kill ends their QEMU.
+const WAITING_TIME: Duration = Duration::from_millis(1500);
 
 #[derive(Debug)]
 pub(super) enum Fault {
-    PowerCut(Vec<usize>),
+    PowerCut {
+        nodes: Vec<usize>,
+        /// Whether all chunkservers stall first, so that only a mount has the last writes.
+        follows_stall: bool,
+    },
+    /// A VM of this node is killed, and starts on another node. The obstacle ends when the VM has
+    /// written there, or at the latest after `time`.
+    Kill {
+        node: usize,
+        obstacle: Option<Obstacle>,
+        time: Duration,
+    },
+    /// A VM has just migrated to this node when the storage becomes full.
+    FullStorage {
+        node: usize,
+        obstacle: Obstacle,
+        time: Duration,
+    },
     Stall {
         node: usize,
         daemon: Daemon,
@@ -38,31 +52,67 @@ pub(super) enum Fault {
     },
     /// The packets on one or all open connections from a node to other chunkservers arrive late, even
     /// if their sender has given them up.
-    Delay {
-        node: usize,
-        time: Duration,
-    },
+    Delay { node: usize, time: Duration },
 }
 
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) enum Direction {
-    Requests,
-    Answers,
-    Both,
+/// The running VMs, as far as a fault needs them.
+pub(super) trait Guests {
+    fn images(&self) -> Vec<&str>;
+
+    /// Kills the QEMUs that are meant to die, and waits at most `time` until their VMs have written
+    /// on other nodes.
+    fn kill_and_wait(&self, time: Duration) -> Result<()>;
 }
 
 impl Fault {
+    /// Twelve consecutive events have two power cuts, three kills and a full storage. The kinds of
+    /// those take turns, so that a short soak has each.
     pub fn choose(event: usize, random: &mut Rng) -> Self {
+        match event % 12 {
+            0 | 6 => Self::PowerCut {
+                nodes: match random.u8(..4) {
+                    0 => (0..NODES).collect(),
+                    _ => vec![random.usize(..NODES)],
+                },
+                follows_stall: event % 12 == 6,
+            },
+            2 => Self::choose_kill(event / 12 * 3, random),
+            8 => Self::choose_kill(event / 12 * 3 + 1, random),
+            10 => Self::choose_kill(event / 12 * 3 + 2, random),
+            4 => Self::FullStorage {
+                node: random.usize(..NODES),
+                obstacle: [Obstacle::FullDisks, Obstacle::NoSpaceForChunks][event / 12 % 2],
+                time: Duration::from_millis(random.u64(3000..6000)),
+            },
+            _ => Self::choose_disturbance(random),
+        }
+    }
+
+    fn choose_kill(turn: usize, random: &mut Rng) -> Self {
+        // The other nodes could not start a VM without the metadata server.
+        let other_than_master = random.usize(1..NODES);
+        let (node, obstacle) = match turn % 5 {
+            0 => (other_than_master, Some(Obstacle::CutOff(other_than_master))),
+            1 => (random.usize(..NODES), Some(Obstacle::FullDisks)),
+            2 => (random.usize(..NODES), Some(Obstacle::StalledChunkservers)),
+            3 => (random.usize(..NODES), Some(Obstacle::NoSpaceForChunks)),
+            _ => (random.usize(..NODES), None),
+        };
+        let seconds = match obstacle {
+            // The Master gives a mount up after ten seconds.
+            Some(Obstacle::CutOff(_)) => random.u64(5..40),
+            _ => random.u64(2..6),
+        };
+        Self::Kill {
+            node,
+            obstacle,
+            time: Duration::from_secs(seconds),
+        }
+    }
+
+    fn choose_disturbance(random: &mut Rng) -> Self {
         let node = random.usize(..NODES);
         let time = Duration::from_millis(random.u64(1000..=5000));
-        if event.is_multiple_of(EVENTS_PER_POWER_CUT) {
-            let hits_site = random.u8(..4) == 0;
-            return Self::PowerCut(if hits_site {
-                (0..NODES).collect()
-            } else {
-                vec![node]
-            });
-        }
         let stall = |node, daemon| Self::Stall { node, daemon, time };
         match random.u8(..9) {
             0 => stall(0, Daemon::Master),
@@ -84,27 +134,71 @@ impl Fault {
         }
     }
 
+    pub fn kind(&self) -> String {
+        match self {
+            Self::PowerCut { .. } => "power cut".to_owned(),
+            Self::Kill { obstacle: None, .. } => "killed QEMU".to_owned(),
+            Self::Kill {
+                obstacle: Some(obstacle),
+                ..
+            } => format!("killed QEMU, {}", obstacle.name()),
+            Self::FullStorage { obstacle, .. } => obstacle.name().to_owned(),
+            Self::Stall { .. } => "stalled daemon".to_owned(),
+            Self::PacketLoss { .. } => "lost packets".to_owned(),
+            Self::Delay { .. } => "delayed packets".to_owned(),
+        }
+    }
+
+    /// The node on which a VM must run, or the fault would show little.
+    pub fn node_that_needs_vm(&self) -> Option<usize> {
+        match *self {
+            Self::PowerCut { ref nodes, .. } if nodes.len() == 1 => Some(nodes[0]),
+            Self::Kill { node, .. } | Self::FullStorage { node, .. } => Some(node),
+            _ => None,
+        }
+    }
+
     pub fn nodes_without_power(&self) -> &[usize] {
         match self {
-            Self::PowerCut(nodes) => nodes,
+            Self::PowerCut { nodes, .. } => nodes,
             _ => &[],
         }
     }
 
-    pub fn delays_writes_of(&self, writer: usize) -> bool {
-        matches!(*self, Self::Delay { node, .. } if node == writer)
-    }
-
     /// Returns when the fault is over, and all chunkservers are back.
-    pub fn inject(&self, cluster: &Cluster, mut random: Rng) -> Result<()> {
+    pub fn inject(&self, cluster: &Cluster, guests: &impl Guests, mut random: Rng) -> Result<()> {
+        let images = guests.images();
         match *self {
-            Self::PowerCut(ref nodes) => {
-                cluster.cut_power(nodes)?;
+            Self::PowerCut {
+                ref nodes,
+                follows_stall,
+            } => {
+                if follows_stall {
+                    Obstacle::StalledChunkservers.during(cluster, &images, || {
+                        sleep(WAITING_TIME);
+                        cluster.cut_power(nodes)
+                    })?;
+                } else {
+                    cluster.cut_power(nodes)?;
+                }
                 cluster.power_on(nodes)?;
+            }
+            Self::Kill { obstacle, time, .. } => match obstacle {
+                Some(obstacle) => obstacle.during(cluster, &images, || {
+                    sleep(WAITING_TIME);
+                    guests.kill_and_wait(time)
+                })?,
+                None => guests.kill_and_wait(time)?,
+            },
+            Self::FullStorage { obstacle, time, .. } => {
+                obstacle.during(cluster, &images, || {
+                    sleep(time);
+                    Ok(())
+                })?;
             }
             Self::Stall { node, daemon, time } => {
                 cluster.node(node).pause(daemon)?;
-                std::thread::sleep(time);
+                sleep(time);
                 cluster.node(node).resume(daemon)?;
             }
             Self::PacketLoss {
@@ -114,119 +208,45 @@ impl Fault {
                 time,
             } => {
                 let node = cluster.node(node);
-                let ports = choose_local_ports(node, port, &mut random)?;
-                lose_packets(cluster, &loss_matches(node, &ports, direction))?;
-                std::thread::sleep(time);
-                end_packet_loss(cluster)?;
+                let ports = network::choose_local_ports(node, port, &mut random)?;
+                network::lose_packets(cluster, &network::loss_matches(node, &ports, direction))?;
+                sleep(time);
+                network::end_packet_loss(cluster)?;
             }
             Self::Delay { node, time } => {
                 let node = cluster.node(node);
-                let ports = choose_local_ports(node, DATA_PORT, &mut random)?;
-                delay_packets(cluster, node, &ports, time)?;
+                let ports = network::choose_local_ports(node, DATA_PORT, &mut random)?;
+                network::delay_packets(cluster, node, &ports, time)?;
             }
         }
         cluster.wait_for_chunkservers(NODES)
     }
 }
 
-/// The local ports of one or all of the node's connections to `port`.
-fn choose_local_ports(node: &Node, port: u16, random: &mut Rng) -> Result<Vec<u16>> {
-    // The loopback interface loses nothing.
-    let filter = format!("dport = {port} and not dst {}", node.address());
-    let listing = node.run("ss", &[&"-Htn", &filter])?;
-    let mut ports: Vec<u16> = listing
-        .lines()
-        .filter_map(|line| {
-            line.split_whitespace()
-                .nth(3)?
-                .split_once(':')?
-                .1
-                .parse()
-                .ok()
-        })
-        .collect();
-    let takes_one = random.u8(..4) == 0;
-    random.shuffle(&mut ports);
-    if takes_one {
-        ports.truncate(1);
-    }
-    println!("  connections: {}", ports.len());
-    Ok(ports)
-}
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
 
-/// nft's expressions for the packets of the node's connections with these local ports.
-fn loss_matches(node: &Node, ports: &[u16], direction: Direction) -> Vec<String> {
-    let address = node.address();
-    let mut matches = Vec::new();
-    for port in ports {
-        if direction != Direction::Answers {
-            matches.push(format!("ip saddr {address} tcp sport {port}"));
-        }
-        if direction != Direction::Requests {
-            matches.push(format!("ip daddr {address} tcp dport {port}"));
-        }
-    }
-    matches
-}
+    use super::*;
 
-/// The receiver drops the packets, because a sender's kernel would notice its own firewall.
-fn lose_packets(cluster: &Cluster, matches: &[String]) -> Result<()> {
-    let mut rules =
-        vec!["add table loss; add chain loss in { type filter hook input priority 0; }".to_owned()];
-    rules.extend(
-        matches
-            .iter()
-            .map(|packets| format!("add rule loss in {packets} drop")),
-    );
-    change_firewalls(cluster, &rules.join("\n"))
-}
-
-fn end_packet_loss(cluster: &Cluster) -> Result<()> {
-    change_firewalls(cluster, "delete table loss")
-}
-
-fn change_firewalls(cluster: &Cluster, commands: &str) -> Result<()> {
-    for node in cluster.nodes() {
-        node.run("nft", &[&commands])?;
-    }
-    Ok(())
-}
-
-/// The kernel may lack netem. But it queues the packets for a router whose MAC address it does not
-/// know, and sends them when it learns that. So each peer gets a second address as its own router.
-fn delay_packets(cluster: &Cluster, node: &Node, ports: &[u16], time: Duration) -> Result<()> {
-    let (mut hold, mut release) = (Vec::new(), Vec::new());
-    for peer in cluster.nodes() {
-        let (address, mac) = (peer.address(), peer.mac_address());
-        let router = Ipv4Addr::from_bits(address.to_bits() + 200);
-        hold.push(format!(
-            "neighbour replace {router} dev eth0 nud incomplete"
-        ));
-        hold.push(format!(
-            "route replace {address} via {router} table {DELAY_TABLE}"
-        ));
-        release.push(format!("neighbour replace {router} dev eth0 lladdr {mac}"));
-    }
-    for port in ports {
-        hold.push(format!("rule add sport {port} table {DELAY_TABLE}"));
-        release.push(format!("rule delete sport {port} table {DELAY_TABLE}"));
+    fn kinds(events: usize) -> Vec<String> {
+        let mut random = Rng::with_seed(1);
+        (1..=events)
+            .map(|event| Fault::choose(event, &mut random).kind())
+            .collect()
     }
 
-    // A socket that has been closed answers data with a reset, which would end its late request.
-    let mut answers = loss_matches(node, ports, Direction::Answers);
-    for packets in &mut answers {
-        packets.push_str(" tcp flags psh");
+    #[test]
+    fn a_short_soak_has_each_kind_of_event() {
+        assert_eq!(
+            BTreeSet::from_iter(kinds(24)),
+            BTreeSet::from_iter(kinds(1000))
+        );
     }
-    lose_packets(cluster, &answers)?;
-    run_ip(node, &hold)?;
-    std::thread::sleep(time);
-    run_ip(node, &release)?;
-    std::thread::sleep(ANSWER_LOSS_TIME);
-    end_packet_loss(cluster)
-}
 
-fn run_ip(node: &Node, commands: &[String]) -> Result<()> {
-    let script = r#"echo "$0" | ip -batch -"#;
-    node.run("sh", &[&"-c", &script, &commands.join("\n")])
-        .map(drop)
+    #[test]
+    fn every_sixth_event_is_a_power_cut() {
+        let cuts = kinds(200).into_iter().filter(|kind| kind == "power cut");
+        assert_eq!(cuts.count(), 33);
+    }
 }

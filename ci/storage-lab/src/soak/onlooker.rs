@@ -8,8 +8,12 @@ use std::time::Duration;
 use anyhow::Result;
 use fastrand::Rng;
 
+use super::tally::Tally;
 use super::{NODES, join};
 use crate::{Cluster, Host, detach_descriptors};
+
+/// What the tally calls the programs that have succeeded.
+pub(super) const VISITS: &str = "visits of other programs";
 
 /// `$0` is the image. The first is what Proxmox runs to list a storage's content.
 const SCRIPTS: [&str; 6] = [
@@ -21,16 +25,16 @@ const SCRIPTS: [&str; 6] = [
     r#"qemu-img convert -U -n "$0" --target-image-opts driver=null-co"#,
 ];
 
-/// `images` has each VM's node and file. Returns how many programs have succeeded: QEMU's tools may
-/// find an image inconsistent while it is written.
+/// `images` has each VM's node and file. A program may fail: QEMU's tools may find an image
+/// inconsistent while it is written.
 pub(super) fn visit_until(
     has_ended: &AtomicBool,
     cluster: &Cluster,
+    tally: &Tally,
     images: &[(usize, String)],
     avoided_nodes: &[usize],
     mut random: Rng,
-) -> Result<usize> {
-    let mut visits = 0;
+) -> Result<()> {
     while !has_ended.load(Ordering::Relaxed) {
         std::thread::sleep(Duration::from_millis(random.u64(..300)));
         let (own_node, image) = &images[random.usize(..images.len())];
@@ -46,9 +50,11 @@ pub(super) fn visit_until(
         let mut command = node.command("sh");
         command.args(["-c", SCRIPTS[random.usize(..SCRIPTS.len())]]);
         let output = command.arg(node.mount().join(image)).output()?;
-        visits += usize::from(output.status.success());
+        if output.status.success() {
+            tally.count(VISITS);
+        }
     }
-    Ok(visits)
+    Ok(())
 }
 
 /// Opens `image` again and again during `work`. Programs start too slowly to meet a certain write.
