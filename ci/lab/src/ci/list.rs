@@ -70,6 +70,7 @@ pub(super) const RELEASE_JOBS: &[&str] = &[
     "pxe",
     "readme-install",
     "soak-nodes",
+    "storage-new-qemu",
     "sweeps",
     "system-volume",
     "try",
@@ -194,7 +195,10 @@ fn check_jobs() -> Vec<CiJob> {
         format!("target/bin/cias-builder packages storage --out target/storage && {command}")
     };
     let sweeps = with_packages("CIAS_SWEEP=all ci/cargo-tests slow");
-    let storage_soak = with_packages("ci/in-memory target/bin/storage-lab soak 50 1");
+    let storage_soak = with_packages("ci/in-memory target/bin/storage-lab soak 36 1");
+    let on_new_qemu = with_packages(
+        "ci/storage-lab/with-newest-qemu ci/in-memory target/bin/storage-lab soak 60 2",
+    );
     let iotests = with_packages("ci/storage-lab/iotests");
     let tour = "ci/in-memory \"$LAB\" run --pve9";
     let demo = CiJob::new("demo", WholeMachine, "ci/demo");
@@ -210,6 +214,7 @@ fn check_jobs() -> Vec<CiJob> {
         CiJob::new("documents", OneProcessor, &documents),
         CiJob::new("sweeps", WholeMachine, &sweeps),
         CiJob::new("storage-soak", Soak, &storage_soak),
+        CiJob::new("storage-new-qemu", Soak, &on_new_qemu),
         CiJob::new("iotests", Soak, &iotests),
         CiJob::new("released", WholeMachine, "ci/check-release"),
         CiJob::new("tour@9", OneProcessor, tour),
