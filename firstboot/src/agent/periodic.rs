@@ -10,7 +10,7 @@ use cias_cluster::voting::view::ElectorView;
 use cias_cluster::{last_cluster, peers, qdevice, root_keys};
 use cias_gateway::serve;
 use cias_guests::gateway::{duties, expiry, monitor};
-use cias_guests::ha::ceph_outage::HaRestarter;
+use cias_guests::ha::storage_outage::HaRestarter;
 use cias_guests::ha::{dead_mount, ha_resources};
 use cias_guests::outlook;
 use cias_health::status::{NodeStatus, OverallState};

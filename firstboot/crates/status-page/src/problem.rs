@@ -16,6 +16,15 @@ pub const RECOVERY_PROBLEM: &str = "recovery";
 pub const CEPH_SETUP_PROBLEM: &str = "ceph-setup";
 /// `stale@NODE` is the id of that node's page showing old data.
 pub const STALE_PROBLEM: &str = "stale";
+/// A node's synced write to `MooseFS` fails, or is not tried.
+pub const WRITE_PROBLEM: &str = "write";
+/// A node cannot tell which storages are active.
+pub const STORAGES_PROBLEM: &str = "storages";
+
+/// The id of the problem that a node cannot use the storage `name`.
+pub fn storage_problem_id(name: &str) -> String {
+    format!("storage:{name}")
+}
 
 /// Nothing stays pending for longer.
 pub const OVERDUE_AGE: Duration = Duration::from_hours(12);

@@ -7,16 +7,18 @@ use cias_cluster::voting::view::ElectorView;
 use cias_guests::inventory::publish_snippets;
 use cias_guests::moves::MoveRecord;
 use cias_guests::{GuestMove, MoveMethod};
-use serde_json::{Map, json};
+use serde_json::{Map, Value, json};
 
 use super::PeerState::Alive;
-use super::assert_prints;
 use super::commands::IDLE_PEER;
 use super::pve9::pve9_master;
 use super::survival::{assert_predicts, with_vm};
+use super::{assert_prints, pve_snapshot};
 use crate::support::node::Node;
 
 const RULES: &str = "etc/pve/ha/rules.cfg";
+const RESOURCES: &str = "etc/pve/ha/resources.cfg";
+const MANAGER_STATUS: &str = "etc/pve/ha/manager_status";
 const MARKER: &str = "etc/pve/priv/cias/maintenance/a";
 const PLAN: &str = "maintenance on --dry-run";
 const PREFER_A: &str = "node-affinity: home\n\tnodes a\n\tresources ct:701\n\n";
@@ -42,9 +44,9 @@ fn with_containers(places: &[(&str, &str)], rules: &str) -> Node {
         writeln!(resources, "ct: {id}\n\tstate {state}\n").unwrap();
         services.insert(format!("ct:{id}"), json!({"node": name, "state": state}));
     }
-    node.put("etc/pve/ha/resources.cfg", resources);
+    node.put(RESOURCES, resources);
     node.put(
-        "etc/pve/ha/manager_status",
+        MANAGER_STATUS,
         json!({"service_status": services}).to_string(),
     );
     node.put(RULES, rules);
@@ -79,6 +81,185 @@ fn a_plan_names_the_nodes_that_the_rules_leave() {
         if code != 0 {
             let stop = format!("{PLAN} --stop-guests");
             assert_prints(&node, &stop, 0, &["guest 701 is SHUT DOWN until"]);
+        }
+    }
+}
+
+/// A rule of the dialogue's "Avoid Nodes".
+fn avoiding(nodes: &str, resource: &str) -> String {
+    format!(
+        "node-affinity: away\n\taffinity negative\n\tnodes {nodes}\n\tresources {resource}\n\tstrict 1\n\n"
+    )
+}
+
+#[test]
+fn a_plan_keeps_a_guest_off_the_nodes_that_its_rule_avoids() {
+    let soft = |nodes| avoiding(nodes, "ct:701").replace("\tstrict 1\n", "");
+    for (rules, code, wanted) in [
+        (avoiding("c", "ct:701"), 0, "701 goes to b, as ha-manager"),
+        (avoiding("b", "ct:701"), 0, "701 goes to c, as ha-manager"),
+        (avoiding("b,c", "ct:701"), 5, "away keeps it off b"),
+        (soft("c"), 0, "701 goes to b, as ha-manager"),
+        (soft("b,c"), 0, "701 goes to b or c, as ha-manager"),
+    ] {
+        assert_prints(
+            &with_containers(&[("a", "started")], &rules),
+            PLAN,
+            code,
+            &[wanted],
+        );
+    }
+}
+
+#[test]
+fn a_prediction_minds_avoided_nodes_unless_ha_manager_drops_the_rule() {
+    let node = with_vm(pve9_master(&[Alive, Alive], ""), "");
+    for (nodes, wanted) in [
+        ("c", "restarts"),
+        ("b", "restarts"),
+        ("a,c", "stays-down rule away"),
+        ("a,b,c", "restarts"),
+        ("a:1,c", "restarts"),
+    ] {
+        node.put(RULES, avoiding(nodes, "vm:101"));
+        assert_predicts(&node, wanted);
+    }
+}
+
+#[test]
+fn an_unknown_part_of_a_rule_or_a_resource_leaves_no_promise() {
+    let rule =
+        |more: &str| format!("node-affinity: new\n\tresources vm:101\n\tnodes a\n\t{more}\n");
+    let of_other = "zone-affinity: new\n\tresources vm:102\n\n";
+    let apart = "resource-affinity: apart\n\tresources vm:101,vm:102\n";
+    for (file, text, unknown) in [
+        (RULES, rule("weight 3"), "`weight 3` in the HA rule new"),
+        (RULES, rule("affinity mild"), "`affinity mild`"),
+        (RULES, rule("strict soft"), "`strict soft`"),
+        (RULES, rule("nodes a:high"), "`nodes a:high`"),
+        (
+            RULES,
+            rule("resources vm:101,tag:web"),
+            "`resources vm:101,tag:web`",
+        ),
+        (
+            RULES,
+            rule("nodes b\n\tstrict 1\n\tunless fenced"),
+            "`unless fenced`",
+        ),
+        (
+            RULES,
+            "zone-affinity: new\n\ttags web\n".to_owned(),
+            "the type `zone-affinity`",
+        ),
+        (RULES, apart.to_owned(), "the lack of `affinity`"),
+        (
+            RULES,
+            format!("{of_other}{apart}\taffinity negative\n"),
+            "the type `zone-affinity`",
+        ),
+        (RULES, of_other.to_owned(), ""),
+        (RULES, rule("weight 3\n\tdisable 1"), ""),
+        (RULES, rule("affinity positive\n\tcomment mine"), ""),
+        (
+            RESOURCES,
+            "vm: 101\n\tgroup near\n".to_owned(),
+            "`group near` in the HA resource",
+        ),
+        (
+            RESOURCES,
+            "vm: 101\n\tstate standby\n".to_owned(),
+            "`state standby`",
+        ),
+        (
+            RESOURCES,
+            "vm: 101\n\tfailback later\n".to_owned(),
+            "`failback later`",
+        ),
+        (RESOURCES, "pod: 101\n".to_owned(), "the type `pod`"),
+        (
+            RESOURCES,
+            "vm: 101\n\tauto-rebalance 0\n\tfailback 0\n".to_owned(),
+            "",
+        ),
+    ] {
+        let node = with_vm(pve9_master(&[Alive, Alive], ""), "");
+        node.put(file, text);
+        if unknown.is_empty() {
+            assert_predicts(&node, "restarts");
+        } else {
+            assert_predicts(&node, &format!("may-stay-down does not know {unknown}"));
+        }
+    }
+}
+
+#[test]
+fn a_guest_with_an_unknown_rule_is_not_moved() {
+    let rules = PREFER_A.replace("nodes a", "nodes a\n\tweight 3");
+    let refusal = "guest 701 cannot move: CIAS does not know `weight 3` in the HA rule home";
+    let node = with_containers(&[("a", "started")], &rules);
+    assert_prints(&node, PLAN, 5, &[refusal, "--stop-guests"]);
+
+    let node = with_containers(&[("a", "stopped")], &rules);
+    assert_prints(&node, "leave --dry-run", 5, &[refusal]);
+}
+
+/// Sets the value at this `path` of keys in ha-manager's status.
+fn set_in_status(node: &Node, path: &[&str], value: &Value) {
+    let mut status: Value = serde_json::from_str(&node.read(MANAGER_STATUS)).unwrap();
+    path.iter()
+        .fold(&mut status, |it, key| &mut it[key])
+        .clone_from(value);
+    node.put(MANAGER_STATUS, status.to_string());
+}
+
+#[test]
+fn an_unknown_word_in_ha_managers_status_leaves_no_promise_and_prevents_no_maintenance() {
+    for (path, value, word) in [
+        (&["pause"][..], json!({}), "pause"),
+        (&["node_status", "c"], json!("draining"), "draining"),
+        (&["node_request", "c", "cordon"], json!(1), "cordon"),
+        (&["service_status", "vm:101", "pinned"], json!(1), "pinned"),
+        (
+            &["service_status", "vm:101", "state"],
+            json!("parked"),
+            "parked",
+        ),
+    ] {
+        let node = with_vm(pve9_master(&[Alive, Alive], ""), "");
+        set_in_status(&node, path, &value);
+        assert_predicts(&node, &format!("may-stay-down does not know `{word}`"));
+    }
+
+    let node = with_containers(&[("a", "started")], "");
+    set_in_status(&node, &["pause"], &json!(1));
+    assert_prints(
+        &node,
+        PLAN,
+        0,
+        &["guest 701 may move to any node or fail to move, as CIAS does not know `pause`"],
+    );
+}
+
+#[test]
+fn while_ha_is_disarmed_no_guest_restarts_and_no_node_is_evacuated() {
+    const ARM: &str = "`ha-manager crm-command arm-ha`";
+    for (mode, state) in [("freeze", "disarmed"), ("ignore", "disarming")] {
+        let disarm = json!({"mode": mode, "state": state});
+        let node = with_vm(pve9_master(&[Alive, Alive], ""), "");
+        set_in_status(&node, &["disarm"], &disarm);
+        assert_predicts(&node, "stays-down HA is disarmed");
+        assert_prints(&node, "status", 0, &[ARM]);
+
+        // ha-manager would ignore the maintenance of a node that has none of its guests, too.
+        for host in ["a", "b"] {
+            let node = with_containers(&[(host, "started")], "");
+            set_in_status(&node, &["disarm"], &disarm);
+            let before = pve_snapshot(&node);
+            for command in ["maintenance on --stop-guests --yes", "leave --yes"] {
+                assert_prints(&node, command, 5, &[ARM]);
+            }
+            assert_eq!(pve_snapshot(&node), before);
         }
     }
 }

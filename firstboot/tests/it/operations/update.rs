@@ -115,6 +115,16 @@ fn wrong_repositories_and_an_administrators_maintenance_stop_it_before_any_chang
 }
 
 #[test]
+fn an_update_does_not_begin_while_ha_is_disarmed() {
+    let node = outdated_node(&[Alive, Alive], "");
+    node.put("etc/pve/ha/resources.cfg", "vm: 101\n");
+    let status = json!({"disarm": {"mode": "freeze", "state": "disarmed"}});
+    node.put("etc/pve/ha/manager_status", status.to_string());
+    assert_prints(&node, "update --yes", 5, &["crm-command arm-ha"]);
+    assert_untouched(&node);
+}
+
+#[test]
 fn a_node_that_either_majority_needs_is_not_taken_out() {
     for (others, quorum_section, flags_of_b, refusal) in [
         (&[][..], "", "", "no quorum without a"),

@@ -7,10 +7,10 @@ use anyhow::{Result, ensure};
 use cias_host::files;
 use cias_host::outcome::ErrorClass;
 use cias_host::runner::Command;
-use cias_host::system::System;
+use cias_host::system::{Sysroot, System};
 use cias_host::wait::Wait;
 use cias_platform::cluster::{durability, ha_fencing};
-use cias_platform::fencing::ha_status::HaStatus;
+use cias_platform::fencing::ha_status::{ARM_COMMAND, DISARMED_CAUSE, HaStatus};
 use cias_platform::guests::{GuestKind, commands, ha, local};
 use cias_platform::pmxcfs;
 
@@ -43,6 +43,16 @@ pub(super) fn timed_out(what: &str, timeout: Duration) -> anyhow::Error {
         "waited {} s in vain for ha-manager to {what}: `ha-manager status` may show why",
         timeout.as_secs()
     ))
+}
+
+/// Refuses while ha-manager has guests, and would ignore every request for them.
+pub fn require_armed(root: &Sysroot) -> Result<()> {
+    if !HaStatus::read(root).is_disarmed() || ha::ha_manager_guests(root)?.is_empty() {
+        return Ok(());
+    }
+    Err(ErrorClass::Refused.error(format!(
+        "{DISARMED_CAUSE}, so ha-manager starts, stops and moves no guest: run `{ARM_COMMAND}` first"
+    )))
 }
 
 fn wait_until_settled(system: &System, kind: GuestKind, id: u32) -> Result<()> {
@@ -102,6 +112,7 @@ pub fn shut_down(system: &System, kind: GuestKind, id: u32) -> Result<()> {
 
 /// Starts a guest of this node.
 pub fn start(system: &System, own_name: &str, kind: GuestKind, id: u32) -> Result<()> {
+    require_armed(&system.root)?;
     let local_config = kind.config_file(own_name, id);
     let runs = || {
         // The command has asked for the state `started`, so repeating it would undo a later change.
@@ -181,6 +192,7 @@ pub fn begin_maintenance(system: &System, node: &str) -> Result<()> {
     if !is_at_work(system)? {
         return Ok(());
     }
+    require_armed(&system.root)?;
     system.runner.run(&ha::set_node_maintenance(node, true))?;
     let what = format!("keep its guests off {node}");
     wait_until(system, &what, REQUEST_TIMEOUT, |status| {
@@ -210,7 +222,6 @@ mod tests {
     use std::sync::Mutex;
 
     use cias_host::runner::{Output, Runner};
-    use cias_host::system::Sysroot;
     use cias_host::testing::cluster::put;
     use cias_host::testing::{Tree, assert_fails};
     use cias_platform::guests::config;
@@ -339,6 +350,28 @@ mod tests {
 
         assert_eq!(fake.lines(), ["qm start 101"]);
         assert_fails(result, ErrorClass::Failed, "meanwhile");
+    }
+
+    #[test]
+    fn a_disarmed_manager_is_asked_for_no_start_and_no_maintenance() {
+        let tree = Tree::from_text(
+            "/etc/pve/ha/resources.cfg = vm: 101\n\
+             /etc/pve/ha/manager_status = {\"disarm\": {\"mode\": \"freeze\"}}\n",
+        );
+        let fake = Pve9Fake::default();
+        let system = fake.on(tree.root());
+
+        assert_fails(
+            start(&system, "a", GuestKind::Vm, 101),
+            ErrorClass::Refused,
+            "arm-ha",
+        );
+        assert_fails(
+            begin_maintenance(&system, "a"),
+            ErrorClass::Refused,
+            "arm-ha",
+        );
+        assert_eq!(fake.lines(), [""; 0]);
     }
 
     /// A stand-in for an ha-manager that reads no requests before `active_from`.

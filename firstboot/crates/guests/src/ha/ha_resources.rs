@@ -2,6 +2,7 @@
 //! (docs/concepts/failover.md#ha-resources). What the administrator has set up, changed or removed
 //! stays as it is.
 
+use std::collections::BTreeMap;
 use std::fs::File;
 
 use anyhow::Result;
@@ -10,7 +11,7 @@ use cias_host::system::{Sysroot, System};
 use cias_platform::cluster::{conf, ha_fencing};
 use cias_platform::fencing::ha_status::HaStatus;
 use cias_platform::guests::config::{self, GuestConfig};
-use cias_platform::guests::ha::{self, HaResource};
+use cias_platform::guests::ha::{self, HaResource, StartAttempts};
 use cias_platform::guests::settings::GuestSettings;
 use cias_platform::guests::volume::VolumeRole;
 use cias_platform::guests::{GuestKind, local};
@@ -177,6 +178,10 @@ pub fn update(system: &System, site: &Site, own_name: &str) -> Result<()> {
     if votes == 0 || ha_fencing::disarmed_by(root).is_some() {
         return Ok(());
     }
+    // A disarmed ha-manager drops each request, so a new resource could not be stopped.
+    if HaStatus::read(root).is_disarmed() {
+        return Ok(());
+    }
     let resources = ha::resources(root)?;
     let jobs = StopModeJobs::read(root)?;
 
@@ -207,7 +212,26 @@ pub fn update(system: &System, site: &Site, own_name: &str) -> Result<()> {
     if votes < MIN_VOTES {
         release_idle_watchdog(system)?;
     }
-    forget_destroyed_guests(root)
+    forget_destroyed_guests(root)?;
+    lower_start_attempts(root, own_name, &resources)
+}
+
+/// Each node does this for its own guests. A node of 0.5.0 thus keeps the attempts with which its
+/// guests outwait their storage. It takes a lowered resource for the administrator's, and leaves it alone.
+fn lower_start_attempts(
+    root: &Sysroot,
+    own_name: &str,
+    resources: &BTreeMap<u32, HaResource>,
+) -> Result<()> {
+    for kind in GuestKind::ALL {
+        for id in config::guests_of_node(root, own_name, kind)? {
+            let attempts = resources.get(&id).map(|it| it.start_attempts);
+            if attempts == Some(StartAttempts::OfEarlierRelease) {
+                ha::lower_start_attempts(root, id)?;
+            }
+        }
+    }
+    Ok(())
 }
 
 /// The words that tell a guest from an earlier one with its id: its UUID, or else its MAC addresses.
@@ -340,6 +364,7 @@ mod tests {
                 is_ours,
                 is_ignored: false,
                 is_to_run: true,
+                start_attempts: StartAttempts::Ours,
             })
         };
         for (what, guest, wanted) in [
@@ -444,6 +469,7 @@ mod tests {
         let added = commands_in_cluster_of(3, "");
         assert_eq!(added.len(), 1, "{added:?}");
         assert!(added[0].starts_with("ha-manager add ct:110 "), "{added:?}");
+        assert!(added[0].ends_with(" -max_restart 10"), "{added:?}");
         assert_eq!(commands_in_cluster_of(2, ""), [""; 0]);
 
         assert_eq!(
@@ -475,6 +501,40 @@ mod tests {
     }
 
     const OUR_RESOURCE: &str = "ct: 110\\n\\tcomment added by CIAS\\n\\tmax_restart 60";
+
+    #[test]
+    fn the_attempts_of_0_5_0_are_lowered_once_and_only_for_the_nodes_own_guests() {
+        let old = "\tcomment added by CIAS\n\tmax_restart 60\n";
+        let new = "\tmax_restart 10\n\tcomment added by CIAS for failover\n";
+        let file = |own: &str| {
+            format!("ct: 110\n{own}\tstate stopped\n\nct: 111\n{own}\tfailback 0\n\nct: 120\n{old}")
+        };
+        let raised_by_hand = file(&new.replace("10", "60"));
+        for (before, after) in [(&file(old), &file(new)), (&raised_by_hand, &raised_by_hand)] {
+            let tree = node_in_cluster_of(3, "");
+            let path = tree.root().path("/etc/pve/ha/resources.cfg");
+            put(&path, before);
+
+            assert_eq!(
+                commands_of_two_updates(&tree, &Pve9Fake::default()),
+                [""; 0]
+            );
+            assert_eq!(std::fs::read_to_string(path).unwrap(), *after);
+        }
+    }
+
+    #[test]
+    fn no_resource_is_added_while_ha_is_disarmed() {
+        let tree = node_in_cluster_of(3, "");
+        put(
+            &tree.root().path("/etc/pve/ha/manager_status"),
+            r#"{"disarm": {"mode": "ignore", "state": "disarming"}}"#,
+        );
+        assert_eq!(
+            commands_of_two_updates(&tree, &Pve9Fake::default()),
+            [""; 0]
+        );
+    }
 
     /// A file that gives container 110 a conflict, its text, and how the conflict is named.
     const CONFLICTS: [(&str, &str, &str); 2] = [

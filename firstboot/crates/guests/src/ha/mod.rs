@@ -1,7 +1,7 @@
 //! HA resources: what CIAS tells and asks the ha-manager of Proxmox VE 9.
 
-pub mod ceph_outage;
 pub mod dead_mount;
 pub mod ha_manager;
 pub mod ha_resources;
 pub mod placements;
+pub mod storage_outage;

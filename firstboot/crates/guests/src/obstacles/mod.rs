@@ -8,7 +8,7 @@ use cias_host::outcome::ErrorClass;
 use cias_host::system::{Sysroot, System};
 use cias_platform::cluster::members::Members;
 use cias_platform::cluster::{conf, ha_fencing};
-use cias_platform::fencing::ha_status::HaStatus;
+use cias_platform::fencing::ha_status::{ARM_COMMAND, DISARMED_CAUSE, HaStatus};
 use cias_platform::guests::config::GuestConfig;
 use cias_platform::guests::ha_rules::HaRules;
 use cias_platform::guests::{GuestKind, ha};
@@ -115,18 +115,20 @@ pub(crate) fn limit_by_ha_rules(root: &Sysroot, guest: &mut Guest) -> Result<()>
         lost: &guest.node,
     };
 
-    if guest.state == GuestState::Stopped {
-        guest
-            .objections
-            .extend(placement.for_stopped(id).objections);
+    let choice = if guest.state == GuestState::Stopped {
+        placement.for_stopped(id)
     } else {
         let choice = placement.for_running(id);
-        guest.objections.extend(choice.objections);
-        guest.obstacles.extend(choice.doubt);
-        guest.ha_targets = choice.nodes;
+        guest.ha_targets.clone_from(&choice.nodes);
         guest.kept_with = placement.rules.group_of(id);
         guest.kept_with.remove(&id);
-    }
+        choice
+    };
+    guest.objections.extend(choice.objections);
+    let doubt = choice
+        .doubt
+        .map(|it| format!("{}: {}", it.cause, it.remedy));
+    guest.obstacles.extend(doubt);
     Ok(())
 }
 
@@ -137,12 +139,14 @@ pub fn obstacles_to_any_action(root: &Sysroot, config: &GuestConfig) -> Result<V
     if ha::rgmanager_guests(root)?.contains(&id) {
         obstacles.push("rgmanager decides where it runs: move it with `clusvcadm`".to_owned());
     }
-    if ha::ha_manager_guests(root)?.contains(&id)
-        && let Some(operation) = ha_fencing::disarmed_by(root)
-    {
-        obstacles.push(format!(
-            "only ha-manager may move it, which {operation} has disarmed: end that first"
-        ));
+    if ha::ha_manager_guests(root)?.contains(&id) {
+        if let Some(operation) = ha_fencing::disarmed_by(root) {
+            obstacles.push(format!(
+                "only ha-manager may move it, which {operation} has disarmed: end that first"
+            ));
+        } else if HaStatus::read(root).is_disarmed() {
+            obstacles.push(format!("{DISARMED_CAUSE}: run `{ARM_COMMAND}` first"));
+        }
     }
     if executor::is_under_way(root, id)? {
         obstacles.push("it is being moved just now: wait for the end".to_owned());

@@ -12,6 +12,8 @@ use cias_platform::fencing::ha_status::HaStatus;
 pub(super) use cias_platform::guests::ha::guest_of;
 use cias_platform::guests::ha_rules::HaRules;
 
+use super::{Obstacle, ObstacleKind};
+
 /// ha-manager's view of a cluster that has to do without the node `lost`.
 pub(crate) struct HaPlacement<'a> {
     pub(crate) rules: &'a HaRules,
@@ -29,7 +31,7 @@ pub(crate) struct HaChoice {
     /// Why it does not get the others, by their names.
     pub(crate) objections: BTreeMap<String, String>,
     /// Why it may get none of those nodes after all.
-    pub(crate) doubt: Option<String>,
+    pub(crate) doubt: Option<Obstacle>,
 }
 
 impl HaChoice {
@@ -44,6 +46,9 @@ impl HaPlacement<'_> {
     /// ha-manager tries only the nodes of the highest priority, even if other guests block them all.
     pub(crate) fn for_running(&self, id: u32) -> HaChoice {
         let mut choice = self.by_priority(id);
+        if choice.doubt.is_some() {
+            return choice;
+        }
         let mut rivals = Vec::new();
         for (other, rule) in self.rules.kept_apart_from(id) {
             match self.status.active_node_of(other) {
@@ -59,8 +64,12 @@ impl HaPlacement<'_> {
         if let Some((other, rule)) = rivals.first()
             && (1..=rivals.len()).contains(&choice.nodes.len())
         {
-            choice.doubt = Some(format!(
-                "the HA rule {rule} keeps it apart from guest {other}, which may take its only node"
+            choice.doubt = Some(Obstacle::new(
+                ObstacleKind::Placement,
+                format!(
+                    "the HA rule {rule} keeps it apart from guest {other}, which may take its only node"
+                ),
+                "allow the guests more nodes in their HA rules",
             ));
         }
         choice
@@ -107,7 +116,13 @@ impl HaPlacement<'_> {
             }
         }
 
-        if let Some(rule) = self.rules.node_affinity_of(id) {
+        if let Some(unknown) = self.rules.unknown_about(id) {
+            choice.doubt = Some(Obstacle::new(
+                ObstacleKind::Placement,
+                format!("CIAS does not know {unknown}"),
+                "remove that, or look for a newer release of CIAS",
+            ));
+        } else if let Some(rule) = self.rules.node_affinity_of(id) {
             let highest = choice
                 .nodes
                 .iter()

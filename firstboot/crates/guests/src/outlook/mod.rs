@@ -179,9 +179,7 @@ impl<'a> Forecast<'a> {
                 .choice(lost, guest.config.id)
                 .unwrap_or_default();
             guest.objections = choice.objections;
-            if let Some(doubt) = choice.doubt {
-                let remedy = "allow the guests more nodes in their HA rules";
-                let obstacle = Obstacle::new(ObstacleKind::Placement, doubt, remedy);
+            if let Some(obstacle) = choice.doubt {
                 fates.insert(guest.config.id, Fate::Uncertain(obstacle));
             }
         }

@@ -11,7 +11,7 @@ use cias_host::clock;
 use cias_host::system::Sysroot;
 use cias_platform::cluster::conf::{self, ClusterConf};
 use cias_platform::cluster::members::Members;
-use cias_platform::fencing::ha_status::HaStatus;
+use cias_platform::fencing::ha_status::{ARM_COMMAND, DISARMED_CAUSE, HaStatus};
 use cias_platform::guests::config::DiskSharing;
 use cias_platform::guests::ha::{self, HaResource};
 use cias_platform::guests::ha_rules::HaRules;
@@ -231,7 +231,10 @@ impl<'a> Restarter<'a> {
                     remedy,
                 ));
             }
-            Some(resource) if !resource.is_to_run => return Ok(Fate::Off),
+            // A state that CIAS does not know may keep the guest running.
+            Some(resource) if !resource.is_to_run && ha.rules.unknown_about(id).is_none() => {
+                return Ok(Fate::Off);
+            }
             // The administrator may have replicated the volume, or mapped the device.
             Some(resource) if !resource.is_ours => {
                 return Ok(
@@ -334,7 +337,13 @@ impl<'a> Restarter<'a> {
             let is_protected = protected.contains(&id)
                 || ha.status.is_moving(config.kind, id)
                 || (*is_gateway && !protected.is_empty());
-            let fate = if is_protected && ha.is_active {
+            let fate = if let Some(unknown) = ha.status.unknown_about(id) {
+                Fate::Uncertain(Obstacle::new(
+                    ObstacleKind::Site,
+                    format!("CIAS does not know {unknown}"),
+                    "see `ha-manager status`, and look for a newer release of CIAS",
+                ))
+            } else if is_protected && ha.is_active {
                 continue;
             } else if *is_gateway {
                 let cause = format!("{node} runs no HA resource, so nothing fences it");
@@ -371,6 +380,10 @@ impl<'a> Restarter<'a> {
                 "the site is in maintenance",
                 remedy,
             )));
+        }
+        if self.ha.as_ref().is_some_and(|ha| ha.status.is_disarmed()) {
+            let remedy = format!("run `{ARM_COMMAND}`");
+            return Ok(Some(stays_down(Circumstance, DISARMED_CAUSE, remedy)));
         }
         let Some(view) = self.view else {
             let obstacle = Obstacle::new(

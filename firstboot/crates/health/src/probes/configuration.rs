@@ -12,7 +12,7 @@ use cias_host::runner::Command;
 use cias_host::system::{Sysroot, System};
 use cias_platform::cluster::ha_fencing::{self, HaDaemon};
 use cias_platform::cluster::{self, conf, credentials};
-use cias_platform::fencing::ha_status::HaStatus;
+use cias_platform::fencing::ha_status::{ARM_COMMAND, DISARMED_CAUSE, HaStatus};
 use cias_platform::guests::config::{self, GuestConfig};
 use cias_platform::guests::{BACKUP_PROGRAM, GuestKind, commands, ha};
 use cias_platform::pmxcfs::{self, BACKUP_SCHEDULE, BACKUP_SCHEDULE_LINK};
@@ -97,6 +97,19 @@ pub(super) fn check_ha_is_armed(system: &System, _: &ProbedNode) -> Result<Outco
         Problem::of_kind(FindingKind::NoMaster, "ha-disarmed", message)
             .with_command(ha_fencing::arm_advice()),
     ]))
+}
+
+/// Finds a `disarm-ha` of the administrator's, which lasts until it is undone.
+pub(super) fn check_site_ha_is_armed(system: &System, _: &ProbedNode) -> Result<Outcome> {
+    let status = HaStatus::try_read(&system.root)?.unwrap_or_default();
+    let message = format!(
+        "{DISARMED_CAUSE}, so no guest is restarted if its node fails: the remedy arms it, once the work is done for which it was disarmed"
+    );
+    let finding = Problem::of_kind(FindingKind::Service, "site-ha-disarmed", message)
+        .with_command(ARM_COMMAND);
+    Ok(Some(Vec::from_iter(
+        status.is_disarmed().then_some(finding),
+    )))
 }
 
 /// Finds a daemon of the HA manager that was left stopped, as by a repair that was killed.
@@ -323,7 +336,25 @@ fn find_stale_lock(
 
 #[cfg(test)]
 mod tests {
+    use cias_host::testing::Tree;
+    use cias_platform::programs::Pve9Fake;
+
+    use super::super::{example_node, summary};
     use super::*;
+
+    #[test]
+    fn a_disarmed_ha_stack_is_a_finding_whose_remedy_arms_it() {
+        let check = |status: &str| {
+            let tree = Tree::from_text(&format!("/etc/pve/ha/manager_status = {status}\n"));
+            check_site_ha_is_armed(&Pve9Fake::default().on(tree.root()), &example_node())
+        };
+        assert_eq!(check(r#"{"timestamp": 1}"#).unwrap(), Some(Vec::new()));
+
+        let disarmed = r#"{"disarm": {"mode": "freeze", "state": "disarmed"}}"#;
+        assert_eq!(summary(check(disarmed)), "warning site-ha-disarmed");
+        let command = check(disarmed).unwrap().unwrap().remove(0).command;
+        assert_eq!(command.unwrap(), "ha-manager crm-command arm-ha");
+    }
 
     #[test]
     fn only_lines_that_cron_refuses_become_comments() {

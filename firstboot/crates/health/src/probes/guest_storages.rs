@@ -25,7 +25,7 @@ use cias_storage::moosefs::mount_point::is_moosefs_mounted;
 use super::{Outcome, ProbedNode, WRITE_PROBE, failed, pending, space};
 use crate::cache::{Cache, IDLE_MAX_AGE};
 
-pub(super) const STORAGES_PROBE: &str = "storages";
+pub(super) const STORAGES_PROBE: &str = cias_status_page::problem::STORAGES_PROBLEM;
 
 /// While pvestatd reports nothing, only `pvesm` can tell that a storage is back.
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);
@@ -74,7 +74,7 @@ pub(super) fn check_active(system: &System, node: &ProbedNode) -> Result<Outcome
         if reported.contains_key(name) || !(is_own_pool || is_watched(root, me, name, storage)?) {
             continue;
         }
-        let id = format!("storage:{name}");
+        let id = cias_status_page::problem::storage_problem_id(name);
         // `pvesm` would hang in a shared storage that is out of order, which has its own finding.
         let cause = outage.or(setup.filter(|_| is_own_ceph_storage(storage)));
         if cause.is_some() || node.is_setting_up || services_were_stopped(root) {

@@ -69,7 +69,7 @@ use serde::{Deserialize, Serialize};
 use crate::status::{NodeStatus, OverallState};
 use crate::tracker::CONFIRMATION_TIME;
 
-pub(crate) const WRITE_PROBE: &str = "write";
+pub(crate) const WRITE_PROBE: &str = cias_status_page::problem::WRITE_PROBLEM;
 pub(crate) const MULTICAST_PROBE: &str = "multicast";
 
 #[rustfmt::skip]
@@ -157,6 +157,7 @@ pub(crate) static PROBES: &[Probe] = &[
     Probe::routine("half-joined", 60, || Box::new(configuration::check_half_joined)).of_site().with_quorum().confirmed_after(600),
     Probe::routine("migration-network", 300, || Box::new(lan::check_migration_network)).with_quorum(),
     Probe::routine("ha-disarmed", 60, || Box::new(configuration::check_ha_is_armed)).with_quorum(),
+    Probe::routine("site-ha-disarmed", 60, || Box::new(configuration::check_site_ha_is_armed)).of_site().with_quorum(),
     Probe::routine("ha-error", 60, || Box::new(configuration::check_ha_resources)).with_quorum(),
     Probe::routine("credentials", 300, || Box::new(configuration::check_credentials)).with_quorum(),
     Probe::routine("cron", 30, || Box::new(configuration::check_backup_schedule)).with_quorum(),

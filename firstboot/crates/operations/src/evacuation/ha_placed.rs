@@ -10,14 +10,19 @@ use cias_guests::obstacles::has_ha_rules;
 use cias_guests::{GuestMove, Inventory, Plan};
 use cias_host::system::Sysroot;
 use cias_platform::cluster::durability;
+use cias_platform::fencing::ha_status::HaStatus;
 use cias_platform::guests::config::{self, DiskSharing, GuestConfig};
 
 use crate::common::local_node::LocalNode;
 use crate::common::report::OperationReport;
 use crate::common::request::{self, GuestArrival};
 
-/// Where a plan says that a guest goes.
-pub(super) fn destination(planned: &GuestMove, inventory: &Inventory) -> String {
+/// Where a plan says that a guest goes. An unknown word in ha-manager's status is no reason to refuse
+/// the move: no administrator could remove it, so the cluster could not be updated any more.
+pub(super) fn route(root: &Sysroot, planned: &GuestMove, inventory: &Inventory) -> String {
+    if let Some(unknown) = HaStatus::read(root).unknown_about(planned.id) {
+        return format!("may move to any node or fail to move, as CIAS does not know {unknown},");
+    }
     let guest = inventory
         .guests
         .iter()
@@ -28,9 +33,9 @@ pub(super) fn destination(planned: &GuestMove, inventory: &Inventory) -> String 
         .map(String::as_str)
         .collect();
     if targets.is_empty() {
-        return planned.to.clone();
+        return format!("goes to {}", planned.to);
     }
-    format!("{}, as ha-manager decides,", targets.join(" or "))
+    format!("goes to {}, as ha-manager decides,", targets.join(" or "))
 }
 
 /// The move of another stopped guest may be taking this one along, if a rule keeps them together.

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::Result;
 use cias_cluster::peers;
 use cias_cluster::voting::view::ElectorView;
-use cias_guests::ha::placements;
+use cias_guests::ha::{ha_manager, placements};
 use cias_guests::inventory::{self, Targets};
 use cias_guests::local::control;
 use cias_guests::obstacles::{inspect_guest, objection_of_target, obstacles_to_any_action};
@@ -80,6 +80,7 @@ impl Evacuation {
     ) -> Result<Self> {
         let root = local_node.root;
         let me = &local_node.identity.name;
+        ha_manager::require_armed(root)?;
         let view = local_node.wait_for_master()?;
         if let Some(outdated) = peers::all(root)?
             .iter()
@@ -141,8 +142,8 @@ impl Evacuation {
         require_none(&problems)?;
 
         let lines = guests.moves.iter().map(|planned| {
-            let to = ha_placed::destination(planned, &inventory);
-            describe(planned, &to, bytes_to_copy[&planned.id])
+            let route = ha_placed::route(root, planned, &inventory);
+            describe(planned, &route, bytes_to_copy[&planned.id])
         });
         let mut plan = OperationReport::from_steps(lines);
         if let Some(successor) = &successor {
@@ -380,7 +381,7 @@ fn plan_migrations(
     }
 }
 
-fn describe(planned: &GuestMove, to: &str, bytes: u64) -> String {
+fn describe(planned: &GuestMove, route: &str, bytes: u64) -> String {
     let downtime = if planned.stays_off {
         "and stays off"
     } else if planned.method == MoveMethod::MigrateLive {
@@ -389,7 +390,7 @@ fn describe(planned: &GuestMove, to: &str, bytes: u64) -> String {
         "and is SHUT DOWN meanwhile"
     };
     format!(
-        "guest {} goes to {to} {downtime}: {}",
+        "guest {} {route} {downtime}: {}",
         planned.id,
         size_and_duration(bytes)
     )
@@ -456,7 +457,11 @@ pub(crate) fn describe_migration(
     wanted: &PlannedMigration,
 ) -> Result<String> {
     let (planned, bytes) = plan_migration(local_node, wanted)?;
-    Ok(describe(&planned, &planned.to, bytes))
+    Ok(describe(
+        &planned,
+        &format!("goes to {}", planned.to),
+        bytes,
+    ))
 }
 
 /// Migrates one guest of this node.

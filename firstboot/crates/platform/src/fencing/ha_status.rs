@@ -16,6 +16,37 @@ use crate::guests::{GuestKind, ha};
 
 const MANAGER_STATUS_FILE: &str = "/etc/pve/ha/manager_status";
 
+/// For messages: the command that ends an administrator's `disarm-ha`.
+pub const ARM_COMMAND: &str = "ha-manager crm-command arm-ha";
+
+/// For messages: what [`HaStatus::is_disarmed`] means.
+pub const DISARMED_CAUSE: &str = "HA is disarmed in Proxmox VE";
+
+/// The keys that CIAS does not read, and knows to have no say in a failover.
+const UNREAD_KEYS: [&str; 2] = ["master_node", "timestamp"];
+const UNREAD_RESOURCE_KEYS: [&str; 5] = [
+    "cmd",
+    "failed_nodes",
+    "maintenance_node",
+    "running",
+    "timeout",
+];
+
+const NODE_STATES: [&str; 5] = ["fence", "gone", "maintenance", "online", "unknown"];
+const RESOURCE_STATES: [&str; 11] = [
+    "error",
+    "fence",
+    "freeze",
+    "migrate",
+    "recovery",
+    "relocate",
+    "request_start",
+    "request_start_balance",
+    "request_stop",
+    "started",
+    "stopped",
+];
+
 /// What ha-manager has decided about its resources.
 #[derive(Default, Deserialize)]
 pub struct HaStatus {
@@ -27,6 +58,9 @@ pub struct HaStatus {
     /// What the administrator has asked for, by node.
     #[serde(default, rename = "node_request")]
     node_requests: BTreeMap<String, Value>,
+    disarm: Option<Value>,
+    #[serde(flatten)]
+    unread: BTreeMap<String, Value>,
 }
 
 #[derive(Deserialize)]
@@ -38,6 +72,8 @@ struct Resource {
     /// New with each change of the state.
     #[serde(default)]
     uid: String,
+    #[serde(flatten)]
+    unread: BTreeMap<String, Value>,
 }
 
 /// What a node's local resource manager last wrote while it had quorum.
@@ -58,12 +94,33 @@ impl HaStatus {
         root.try_read_json(MANAGER_STATUS_FILE)
     }
 
+    /// Whether an administrator has run `disarm-ha`. In either mode, and as soon as it is `disarming`,
+    /// ha-manager begins no fencing, start, stop or move.
+    pub fn is_disarmed(&self) -> bool {
+        self.disarm.is_some()
+    }
+
+    /// The first key or state that CIAS does not know, and that may apply to the guest `id`.
+    pub fn unknown_about(&self, id: u32) -> Option<String> {
+        let resource = self.resource_of(id)?;
+        let requests = self.node_requests.values().filter_map(Value::as_object);
+        let word = first_unknown(self.unread.keys(), &UNREAD_KEYS)
+            .or(first_unknown(self.node_states.values(), &NODE_STATES))
+            .or(first_unknown(
+                requests.flat_map(|it| it.keys()),
+                &["maintenance"],
+            ))
+            .or(first_unknown(resource.unread.keys(), &UNREAD_RESOURCE_KEYS))
+            .or(first_unknown([&resource.state], &RESOURCE_STATES))?;
+        Some(format!("`{word}` in {MANAGER_STATUS_FILE}"))
+    }
+
     /// The resources for whose sake the watchdog resets `node` once it has lost quorum.
     pub fn protected_resources(&self, root: &Sysroot, node: &str) -> BTreeSet<String> {
         let is_armed = root
             .read_json::<NodeStatus>(&format!("/etc/pve/nodes/{node}/lrm_status"))
             .is_some_and(|status| status.state == "active" && status.mode == "active");
-        if !is_armed {
+        if !is_armed || self.is_disarmed() {
             return BTreeSet::new();
         }
 
@@ -135,6 +192,9 @@ impl HaStatus {
 
     /// What ha-manager says of a guest that does not run.
     pub fn why_down(&self, kind: GuestKind, id: u32) -> String {
+        if self.is_disarmed() {
+            return format!("{DISARMED_CAUSE} until `{ARM_COMMAND}`");
+        }
         let state = self.state_of(kind, id).unwrap_or("queued");
         let meaning = match state {
             "recovery" => "finds no node for it that its rules allow",
@@ -176,4 +236,11 @@ impl HaStatus {
     pub fn manages_vm(&self, id: u32) -> bool {
         self.resources.contains_key(&format!("vm:{id}"))
     }
+}
+
+fn first_unknown<'w>(
+    words: impl IntoIterator<Item = &'w String>,
+    known: &[&str],
+) -> Option<&'w String> {
+    words.into_iter().find(|it| !known.contains(&it.as_str()))
 }

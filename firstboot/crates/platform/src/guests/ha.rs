@@ -11,19 +11,27 @@ use cias_host::system::Sysroot;
 use super::GuestKind;
 use crate::cluster;
 use crate::pmxcfs;
-use crate::storage::parse_storage_cfg;
+use crate::storage::{Storage, parse_storage_cfg};
 
 const RESOURCES_FILE: &str = "/etc/pve/ha/resources.cfg";
 
 pub(super) const RULES_FILE: &str = "/etc/pve/ha/rules.cfg";
 
 /// Marks the resources that CIAS has added.
-const OWN_COMMENT: &str = "added by CIAS";
+const OWN_COMMENT: &str = "added by CIAS for failover";
 
-/// How often ha-manager tries to start a guest, about every ten seconds. After a power cut its
-/// disks are missing until `MooseFS` is mounted or Ceph is up, and the default of one try would leave
-/// the guest in the state `error`.
-const START_ATTEMPTS: &str = "60";
+/// How often ha-manager repeats a start, about every ten seconds: the most that the web interface
+/// accepts. After a power cut a guest's disks are missing until `MooseFS` is mounted or Ceph is up.
+const START_ATTEMPTS: &str = "10";
+
+/// What releases up to 0.5.0 have set. The comment tells their 60 from an administrator's.
+const EARLIER_COMMENT: &str = "added by CIAS";
+const EARLIER_START_ATTEMPTS: &str = "60";
+
+const STATES: [&str; 5] = ["started", "enabled", "stopped", "disabled", "ignored"];
+
+/// The numbers and flags of a resource, whose default is 1 for each.
+const DEFAULT_ONE: [&str; 4] = ["auto-rebalance", "failback", "max_relocate", "max_restart"];
 
 /// One resource of ha-manager.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,6 +42,27 @@ pub struct HaResource {
     pub is_ignored: bool,
     /// ha-manager starts the guest whenever it does not run.
     pub is_to_run: bool,
+    pub start_attempts: StartAttempts,
+}
+
+/// Who has chosen the `max_restart` of a resource.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StartAttempts {
+    Ours,
+    /// More than the web interface accepts. See [`lower_start_attempts`].
+    OfEarlierRelease,
+    Administrators,
+}
+
+impl StartAttempts {
+    fn of(resource: &Storage) -> Self {
+        let value = |name| resource.properties.get(name).map_or("", String::as_str);
+        match (value("comment"), value("max_restart")) {
+            (OWN_COMMENT | EARLIER_COMMENT, START_ATTEMPTS) => Self::Ours,
+            (EARLIER_COMMENT, EARLIER_START_ATTEMPTS) => Self::OfEarlierRelease,
+            _ => Self::Administrators,
+        }
+    }
 }
 
 /// ha-manager's resources, by guest id.
@@ -51,18 +80,21 @@ fn parse_resources(text: &str, rules: &str) -> BTreeMap<u32, HaResource> {
         let Ok(id) = name.parse() else {
             continue;
         };
-        let mut properties = section.properties;
-        let state = properties.remove("state");
-        let is_ignored = state.as_deref() == Some("ignored");
-        let is_to_run = matches!(state.as_deref(), None | Some("started" | "enabled"));
+        let is_ignored = state_of(&section) == "ignored";
+        let is_to_run = matches!(state_of(&section), "started" | "enabled");
 
         let service_id = format!("{}:{id}", section.kind);
         let is_in_rule = rules
             .split([' ', ',', '\t', '\n'])
             .any(|word| word == service_id);
-        let is_unchanged = properties.len() == 2
-            && properties.get("comment").map(String::as_str) == Some(OWN_COMMENT)
-            && properties.get("max_restart").map(String::as_str) == Some(START_ATTEMPTS);
+        let start_attempts = StartAttempts::of(&section);
+        let is_as_added = |name: &str, value: &str| match name {
+            "comment" | "max_restart" => true,
+            "state" => STATES.contains(&value),
+            _ => DEFAULT_ONE.contains(&name) && value == "1",
+        };
+        let is_unchanged = start_attempts != StartAttempts::Administrators
+            && unknown_property(&section, is_as_added).is_none();
 
         let is_ours = is_unchanged && !is_in_rule && !is_ignored;
         resources.insert(
@@ -71,10 +103,47 @@ fn parse_resources(text: &str, rules: &str) -> BTreeMap<u32, HaResource> {
                 is_ours,
                 is_ignored,
                 is_to_run,
+                start_attempts,
             },
         );
     }
     resources
+}
+
+fn state_of(resource: &Storage) -> &str {
+    resource
+        .properties
+        .get("state")
+        .map_or("started", String::as_str)
+}
+
+/// The first property of a `section` that is not known, as its line in the file.
+pub(super) fn unknown_property(
+    section: &Storage,
+    is_known: impl Fn(&str, &str) -> bool,
+) -> Option<String> {
+    let mut properties = section.properties.iter();
+    let (name, value) = properties.find(|(name, value)| !is_known(name, value))?;
+    Some(format!("`{name} {value}`"))
+}
+
+/// By guest id: the first part of its resource whose meaning CIAS does not know. That includes
+/// `group`, which ha-manager replaces by a rule once all nodes have Proxmox VE 9.
+pub(super) fn unknown_resource_parts(root: &Sysroot) -> Result<BTreeMap<u32, String>> {
+    let is_known = |name: &str, value: &str| match name {
+        "comment" => true,
+        "state" => STATES.contains(&value),
+        _ => DEFAULT_ONE.contains(&name) && value.chars().all(|it| it.is_ascii_digit()),
+    };
+    let mut parts = BTreeMap::new();
+    for (name, section) in parse_storage_cfg(&pmxcfs::read_or_empty(root, RESOURCES_FILE)?) {
+        let part = match section.kind.as_str() {
+            "vm" | "ct" => unknown_property(&section, is_known),
+            kind => Some(format!("the type `{kind}`")),
+        };
+        parts.extend(name.parse().ok().zip(part));
+    }
+    Ok(parts)
 }
 
 /// The guests that ha-manager starts, stops and moves. For these, `qm` and `pct` only pass a request
@@ -92,8 +161,7 @@ pub fn ha_manager_guests(root: &Sysroot) -> Result<BTreeSet<u32>> {
 pub fn is_disabled(root: &Sysroot, id: u32) -> Result<bool> {
     let sections = parse_storage_cfg(&pmxcfs::read_or_empty(root, RESOURCES_FILE)?);
     let section = sections.get(&id.to_string());
-    let state = section.and_then(|section| section.properties.get("state"));
-    Ok(state.is_some_and(|state| state == "disabled"))
+    Ok(section.is_some_and(|it| state_of(it) == "disabled"))
 }
 
 /// The guests that rgmanager starts. Fails if the cluster's configuration is unreadable.
@@ -122,26 +190,45 @@ pub fn remove_resource(kind: GuestKind, id: u32) -> Command {
 /// whether it had. Unlike `ha-manager set`, this cannot overwrite a change that comes just before it,
 /// and also works for a resource that has failed (docs/dev/facts-pve-9.md 7).
 pub fn replace_state(root: &Sysroot, id: u32, old: &[&str], new: &str) -> Result<bool> {
+    let is_old = |resource: &Storage| old.contains(&state_of(resource));
+    change_resource(root, id, is_old, &[("state", new)])
+}
+
+/// Gives the resource `id` this release's [`START_ATTEMPTS`], if it still has those of 0.5.0.
+pub fn lower_start_attempts(root: &Sysroot, id: u32) -> Result<bool> {
+    let is_old = |it: &Storage| StartAttempts::of(it) == StartAttempts::OfEarlierRelease;
+    let changes = [("comment", OWN_COMMENT), ("max_restart", START_ATTEMPTS)];
+    change_resource(root, id, is_old, &changes)
+}
+
+/// Sets properties of the resource `id` under ha-manager's lock, if it `is_expected`.
+fn change_resource(
+    root: &Sysroot,
+    id: u32,
+    is_expected: impl Fn(&Storage) -> bool,
+    changes: &[(&str, &str)],
+) -> Result<bool> {
     let mut is_replaced = false;
     pmxcfs::with_lock(root, "domain-ha", || {
-        let text = pmxcfs::read_or_empty(root, RESOURCES_FILE)?;
-        let Some(section) = parse_storage_cfg(&text).remove(&id.to_string()) else {
-            return Ok(());
-        };
-        let state = section.properties.get("state");
-        if !old.contains(&state.map_or("started", String::as_str)) {
+        let mut text = pmxcfs::read_or_empty(root, RESOURCES_FILE)?;
+        if !parse_storage_cfg(&text)
+            .get(&id.to_string())
+            .is_some_and(is_expected)
+        {
             return Ok(());
         }
 
         is_replaced = true;
-        let changed = files::encode_lossless(&with_state(&text, id, new));
-        pmxcfs::write_shared(&root.path(RESOURCES_FILE), changed)
+        for (name, value) in changes {
+            text = with_property(&text, id, name, value);
+        }
+        pmxcfs::write_shared(&root.path(RESOURCES_FILE), files::encode_lossless(&text))
     })?;
     Ok(is_replaced)
 }
 
-fn with_state(text: &str, id: u32, state: &str) -> String {
-    let state_line = format!("\tstate {state}");
+fn with_property(text: &str, id: u32, property: &str, value: &str) -> String {
+    let new_line = format!("\t{property} {value}");
     let mut lines = Vec::new();
     let mut is_in_section = false;
     for line in text.lines() {
@@ -149,8 +236,8 @@ fn with_state(text: &str, id: u32, state: &str) -> String {
             let name = line.split_once(':').map(|(_, name)| name.trim());
             is_in_section = name == Some(&id.to_string());
             lines.push(line);
-            lines.extend(is_in_section.then_some(state_line.as_str()));
-        } else if !is_in_section || line.split_whitespace().next() != Some("state") {
+            lines.extend(is_in_section.then_some(new_line.as_str()));
+        } else if !is_in_section || line.split_whitespace().next() != Some(property) {
             lines.push(line);
         }
     }
@@ -202,6 +289,28 @@ mod tests {
         std::fs::create_dir(root.path("/etc/pve/priv/lock/domain-ha")).unwrap();
         assert!(replace_state(&root, 101, &["ignored"], "started").is_err());
         assert_eq!(root.read_text(RESOURCES_FILE).unwrap(), file("ignored"));
+    }
+
+    #[test]
+    fn a_resource_stays_ours_when_it_is_saved_with_the_defaults_of_the_dialogue() {
+        for (comment, more, is_ours) in [
+            (OWN_COMMENT, "max_restart 10\n\tstate started", true),
+            (
+                OWN_COMMENT,
+                "max_restart 10\n\tfailback 1\n\tauto-rebalance 1\n\tmax_relocate 1",
+                true,
+            ),
+            (EARLIER_COMMENT, "max_restart 10\n\tstate disabled", true),
+            (OWN_COMMENT, "max_restart 10\n\tfailback 0", false),
+            (OWN_COMMENT, "max_restart 10\n\tstate hibernated", false),
+            (OWN_COMMENT, "max_restart 10\n\tpriority 1", false),
+            (OWN_COMMENT, "max_restart 60", false),
+            (OWN_COMMENT, "state started", false),
+            ("mine", "max_restart 10", false),
+        ] {
+            let found = parse_resources(&format!("vm: 101\n\tcomment {comment}\n\t{more}\n"), "");
+            assert_eq!(found[&101].is_ours, is_ours, "{comment}: {more}");
+        }
     }
 
     #[test]

@@ -1,6 +1,6 @@
-//! Starts this node's HA guests once their pool is back, if ha-manager has run out of attempts.
+//! Starts this node's HA guests once their storage is back, if ha-manager has run out of attempts.
 //!
-//! Holding ha-manager back instead would also hold up the guests that need no Ceph.
+//! Holding ha-manager back instead would also hold up the guests that do not need that storage.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -11,11 +11,16 @@ use cias_host::system::{Sysroot, System};
 use cias_host::{clock, files, outcome};
 use cias_notify::Event;
 use cias_notify::event::EventKind;
-use cias_platform::cluster::liveness;
+use cias_platform::cluster::{ha_fencing, liveness};
 use cias_platform::fencing::ha_status::HaStatus;
-use cias_platform::guests::{GuestKind, ha, local};
-use cias_platform::{ceph, init, programs};
+use cias_platform::guests::GuestKind;
+use cias_platform::guests::config::GuestConfig;
+use cias_platform::guests::ha::{self, HaResource, StartAttempts};
+use cias_platform::guests::local::{self, LocalGuest};
+use cias_platform::guests::volume::VolumeRole;
+use cias_platform::{init, programs};
 use cias_state::journal;
+use cias_status_page::problem::{STORAGES_PROBLEM, WRITE_PROBLEM, storage_problem_id};
 use cias_status_page::promises::{HealthReading, problems_in};
 use cias_status_page::readings::Reading;
 use cias_storage::ceph::health::{ACCESS_PROBE, WRITES_PROBLEM};
@@ -24,10 +29,10 @@ use cias_storage::ceph::health::{ACCESS_PROBE, WRITES_PROBLEM};
 /// `disabled` would do so too, but could not be told from an administrator's.
 const RESTART_RECORD: &str = "/var/lib/cias/ceph-restarts.json";
 
-/// The guests that had failed while Ceph worked, and stay as they are. An outage may span a reboot.
+/// The guests that had failed while their storage worked, and stay as they are. An outage may span a reboot.
 const EARLIER_FAILURES: &str = "/var/lib/cias/ceph-failed-guests.json";
 
-/// ha-manager's last attempt may end this long after Ceph's return.
+/// ha-manager's last attempt may end this long after the storage's return.
 const AFTERMATH: Duration = Duration::from_mins(2);
 
 /// A guest may fail this long before the probes notice the outage.
@@ -37,21 +42,71 @@ const DETECTION_TIME: Duration = Duration::from_mins(2);
 /// the stopped guest, and count on it staying down.
 const RESTART_DEADLINE: Duration = Duration::from_mins(5);
 
+/// A trouble of every guest: ha-manager is disarmed, or the probes say nothing about the storages.
+const NO_RESTARTS: &str = "no-restarts";
+
+/// The troubles despite which a start may work, and which may last: a full `MooseFS` is one.
+const MILD_TROUBLES: [&str; 2] = [WRITE_PROBLEM, STORAGES_PROBLEM];
+
+/// A trouble is the id of a problem that this node's probes see, even if it is too new to count.
 #[derive(Default)]
 pub struct HaRestarter {
-    /// When the probes last had doubts about Ceph's writes, or else when the agent started.
-    blocked_at: Option<Duration>,
+    /// The agent's first look, before which any storage may have been away.
+    began_at: Option<Duration>,
+    /// When each trouble was last seen.
+    troubled_at: BTreeMap<String, Duration>,
     /// When each guest was first seen in the state `error`.
     failed_since: BTreeMap<u32, Duration>,
-    /// The guests that have had their restart since Ceph last blocked writes. After a start of the
-    /// site, Ceph first repeats its last state, so a restart may come too early.
-    restarted: BTreeSet<u32>,
+    /// A guest gets another restart only after one of its troubles has ended since. After a start of
+    /// the site, Ceph first repeats its last state, so a restart may come too early.
+    restarted_at: BTreeMap<u32, Duration>,
+}
+
+/// The troubles after which `guest` is restarted. Ceph takes longer to come up than any number of
+/// attempts that an administrator can choose, so its outages count for every resource.
+fn troubles_of(
+    root: &Sysroot,
+    guest: &LocalGuest,
+    resource: Option<&HaResource>,
+) -> Result<BTreeSet<String>> {
+    let mut troubles = BTreeSet::new();
+    if guest.is_on_ceph {
+        troubles.extend([NO_RESTARTS, WRITES_PROBLEM, ACCESS_PROBE].map(str::to_owned));
+    }
+    if resource.is_some_and(|it| it.start_attempts != StartAttempts::Administrators) {
+        troubles.extend([NO_RESTARTS, STORAGES_PROBLEM].map(str::to_owned));
+        troubles.extend(guest.is_on_moosefs.then(|| WRITE_PROBLEM.to_owned()));
+        let config = GuestConfig::read(root, &guest.kind.local_config_file(guest.id))?;
+        let used = config
+            .volumes
+            .iter()
+            .filter(|it| it.role != VolumeRole::Unused);
+        troubles.extend(used.filter_map(|it| it.storage.as_deref().map(storage_problem_id)));
+    }
+    Ok(troubles)
+}
+
+fn read_troubles(root: &Sysroot) -> BTreeSet<String> {
+    let mut troubles = BTreeSet::new();
+    let health = Reading::<HealthReading>::read_last(root).filter(Reading::is_fresh);
+    if let Some(reading) = &health {
+        for (_, problem) in problems_in(&reading.value.results) {
+            let without_node = problem.id.split('@').next();
+            troubles.extend(without_node.map(str::to_owned));
+        }
+    }
+    if health.is_none()
+        || ha_fencing::disarmed_by(root).is_some()
+        || HaStatus::read(root).is_disarmed()
+    {
+        troubles.insert(NO_RESTARTS.to_owned());
+    }
+    troubles
 }
 
 impl HaRestarter {
     pub fn check(&mut self, root: &Sysroot) -> Result<()> {
         if !liveness::is_writable(root)
-            || !ceph::is_set_up(root)?
             || init::is_shutting_down(root)
             || root.try_exists(&peers::maintenance_marker(
                 &journal::read_identity(root)?.name,
@@ -59,47 +114,39 @@ impl HaRestarter {
         {
             return Ok(());
         }
-        let health = Reading::<HealthReading>::read_last(root).filter(Reading::is_fresh);
-        let is_writable = health.is_some_and(|reading| {
-            problems_in(&reading.value.results)
-                .iter()
-                .all(|(_, it)| ![WRITES_PROBLEM, ACCESS_PROBE].contains(&it.name()))
-        });
         let runner = programs::quiet_runner();
         let system = System::new(root.clone(), &runner);
         abandon_overdue_restarts(root, |ids| report_abandoned(&system, ids))?;
-        self.update(root, !is_writable, clock::monotonic())
+        self.update(root, &read_troubles(root), clock::monotonic())
     }
 
-    fn update(&mut self, root: &Sysroot, is_blocked: bool, now: Duration) -> Result<()> {
-        let status = HaStatus::read(root);
+    /// When one of these `troubles` was last seen.
+    fn last_seen<'t>(&self, troubles: impl IntoIterator<Item = &'t String>) -> Option<Duration> {
+        troubles
+            .into_iter()
+            .filter_map(|it| self.troubled_at.get(it))
+            .max()
+            .copied()
+    }
+
+    fn update(&mut self, root: &Sysroot, present: &BTreeSet<String>, now: Duration) -> Result<()> {
+        let status = HaStatus::try_read(root)?.unwrap_or_default();
         let (failed, others): (Vec<_>, Vec<_>) = local::local_guests(root)?
             .into_iter()
             .partition(|it| status.has_failed(it.kind, it.id));
         let failed_ids: BTreeSet<u32> = failed.iter().map(|it| it.id).collect();
 
-        if is_blocked {
-            self.blocked_at = Some(now);
-            self.restarted.clear();
-        }
-        let is_outage = now <= *self.blocked_at.get_or_insert(now) + AFTERMATH;
+        let began_at = *self.began_at.get_or_insert(now);
+        self.troubled_at
+            .extend(present.iter().map(|it| (it.clone(), now)));
         self.failed_since.retain(|id, _| failed_ids.contains(id));
-
-        let recorded: Option<BTreeSet<u32>> = root.try_read_json(EARLIER_FAILURES)?;
-        let mut failed_earlier = failed_ids.clone();
-        failed_earlier.retain(|id| {
-            let since = *self.failed_since.entry(*id).or_insert(now);
-            let has_other_cause = !is_outage && now > since + DETECTION_TIME;
-            has_other_cause || recorded.as_ref().is_none_or(|ids| ids.contains(id))
-        });
-        write_ids(root, EARLIER_FAILURES, &failed_earlier)?;
 
         let mut begun = read_ids(root, RESTART_RECORD)?;
         let mut results = Vec::new();
         for guest in others.iter().filter(|it| begun.contains(&it.id)) {
             let started = ha::replace_state(root, guest.id, &["ignored"], "started");
             if matches!(started, Ok(true)) {
-                log::info!("ceph: starting the guest {}, whose pool is back", guest.id);
+                log::info!("guests: starting {}, whose storage is back", guest.id);
             }
             results.push(started.map(drop));
         }
@@ -108,20 +155,41 @@ impl HaRestarter {
         }
 
         let resources = ha::resources(root)?;
-        let mut due = failed;
-        due.retain(|it| {
-            let is_wanted = resources
-                .get(&it.id)
-                .is_some_and(|resource| resource.is_to_run);
-            let is_new =
-                is_outage && !failed_earlier.contains(&it.id) && !self.restarted.contains(&it.id);
-            !is_blocked && it.is_on_ceph && is_wanted && (is_new || begun.contains(&it.id))
-        });
-        self.restarted.extend(due.iter().map(|it| it.id));
-        begun.extend(due.iter().map(|it| it.id));
+        let recorded: Option<BTreeSet<u32>> = root.try_read_json(EARLIER_FAILURES)?;
+        let mut failed_earlier = BTreeSet::new();
+        let mut due = Vec::new();
+        for guest in &failed {
+            let id = guest.id;
+            let troubles = troubles_of(root, guest, resources.get(&id))?;
+            let is_outage = now <= self.last_seen(&troubles).unwrap_or(began_at) + AFTERMATH;
+            let since = *self.failed_since.entry(id).or_insert(now);
+            let has_other_cause = !is_outage && now > since + DETECTION_TIME;
+            if has_other_cause || recorded.as_ref().is_none_or(|ids| ids.contains(&id)) {
+                failed_earlier.insert(id);
+            }
+
+            let last_ended = self.last_seen(troubles.difference(present));
+            let is_untried = self
+                .restarted_at
+                .get(&id)
+                .is_none_or(|at| Some(*at) <= last_ended);
+            let is_new = is_outage && is_untried && !failed_earlier.contains(&id);
+            let is_wanted =
+                !troubles.is_empty() && resources.get(&id).is_some_and(|it| it.is_to_run);
+            let may_start = troubles
+                .intersection(present)
+                .all(|it| MILD_TROUBLES.contains(&it.as_str()));
+            if is_wanted && may_start && (is_new || begun.contains(&id)) {
+                due.push(id);
+            }
+        }
+        write_ids(root, EARLIER_FAILURES, &failed_earlier)?;
+
+        self.restarted_at.extend(due.iter().map(|id| (*id, now)));
+        begun.extend(&due);
         write_ids(root, RESTART_RECORD, &begun)?;
-        for guest in due {
-            let ignored = ha::replace_state(root, guest.id, &["started", "enabled"], "ignored");
+        for id in due {
+            let ignored = ha::replace_state(root, id, &["started", "enabled"], "ignored");
             results.push(ignored.map(drop));
         }
         outcome::join_errors(results)
@@ -192,7 +260,7 @@ fn report_abandoned(system: &System, ids: &[u32]) -> Result<()> {
         EventKind::GuestsMoved,
         &site,
         &cias_notify::local_node(&system.root),
-        "guests stay down, because their restart after Ceph's outage was interrupted",
+        "guests stay down, because their restart after a storage's outage was interrupted",
         "`ha-manager set ID --state started` starts a guest",
         &lines,
     );
@@ -205,9 +273,114 @@ mod tests {
     use cias_host::testing::Tree;
     use cias_host::testing::cluster::put;
     use cias_platform::testing::mark_as_pve9;
+    use cias_status_page::promises::{ProbeResult, Problem, Promise, PromiseState};
     use serde_json::json;
 
     use super::*;
+
+    fn ceph_troubles(is_blocked: bool) -> BTreeSet<String> {
+        is_blocked
+            .then(|| WRITES_PROBLEM.to_owned())
+            .into_iter()
+            .collect()
+    }
+
+    /// The minutes at which VM 101 is restarted. It has this `disk` and `max_restart`, and is found in
+    /// the state `error` at each minute from 11 on, while the node has these troubles.
+    fn restart_minutes(disk: &str, max_restart: u32, troubles_by_minute: &[&str]) -> Vec<u64> {
+        let tree = Tree::from_text(&format!(
+            "/etc/pve/local -> nodes/a\n/etc/pve/qemu-server -> nodes/a/qemu-server\n/var/lib/cias/\n\
+             /etc/pve/storage.cfg = dir: a_mfs\\n\\tpath /mnt/mfs/a\\n\\nnfs: nas\n\
+             /etc/pve/nodes/a/qemu-server/101.conf = virtio0: {disk}:101/a.raw\\nunused0: old:101/b.raw\n"
+        ));
+        let root = tree.root();
+        mark_as_pve9(&root);
+        let resource =
+            format!("vm: 101\n\tcomment added by CIAS for failover\n\tmax_restart {max_restart}\n");
+        put(&root.path("/etc/pve/ha/resources.cfg"), resource);
+
+        let mut restarter = HaRestarter::default();
+        let mut is_restarted_at = |minute, troubles: &str, state| {
+            let status = json!({"service_status": {"vm:101": {"node": "a", "state": state}}});
+            put(&root.path("/etc/pve/ha/manager_status"), status.to_string());
+            let troubles = troubles.split_whitespace().map(str::to_owned).collect();
+            restarter
+                .update(&root, &troubles, Duration::from_mins(minute))
+                .unwrap();
+            ha::resources(&root).unwrap()[&101].is_ignored
+        };
+        assert!(!is_restarted_at(0, "", "started"));
+
+        let mut minutes = Vec::new();
+        for (minute, troubles) in (11..).zip(troubles_by_minute) {
+            if is_restarted_at(minute, troubles, "error") {
+                assert!(!is_restarted_at(minute, troubles, "stopped"));
+                minutes.push(minute);
+            }
+        }
+        minutes
+    }
+
+    #[test]
+    fn a_guest_is_restarted_once_when_its_own_storage_is_back() {
+        let unmounted = "write storage:a_mfs";
+        for (disk, troubles, wanted) in [
+            ("a_mfs", &[unmounted, unmounted, "", "", ""][..], &[13][..]),
+            ("nas", &["storage:nas", "storage:nas", "", ""], &[13]),
+            // The mount is there before the chunkservers are.
+            ("a_mfs", &[unmounted, "write", "write", "", ""], &[12, 14]),
+            // A full node keeps the probe from writing for good.
+            ("a_mfs", &[unmounted, "write", "write", "write"], &[12]),
+            ("a_mfs", &[unmounted, NO_RESTARTS, ""], &[13]),
+            ("a_mfs", &[unmounted, "storage:old storage:nas"], &[12]),
+            // The failure has another cause.
+            ("a_mfs", &["storage:nas", "ceph-writes", ""], &[]),
+            ("nas", &[unmounted, ""], &[]),
+            ("a_mfs", &["", "", "", "", unmounted, ""], &[]),
+        ] {
+            assert_eq!(
+                restart_minutes(disk, 10, troubles),
+                wanted,
+                "{disk}: {troubles:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn the_troubles_are_what_the_probes_see_and_whether_ha_manager_would_act() {
+        let tree = Tree::from_text("/run/cias/status-page/\n");
+        let root = tree.root();
+        let troubles = || Vec::from_iter(read_troubles(&root));
+        assert_eq!(troubles(), [NO_RESTARTS]);
+
+        let problem = Problem::new(PromiseState::Pending, storage_problem_id("nas"), "").on("a");
+        let results = vec![ProbeResult {
+            promise: Promise::Writes,
+            probe: STORAGES_PROBLEM.to_owned(),
+            problems: vec![problem],
+        }];
+        Reading::now(HealthReading {
+            results,
+            ..HealthReading::default()
+        })
+        .publish(&root)
+        .unwrap();
+        assert_eq!(troubles(), ["storage:nas"]);
+
+        put(
+            &root.path("/etc/pve/ha/manager_status"),
+            r#"{"disarm": {}}"#,
+        );
+        assert_eq!(troubles(), [NO_RESTARTS, "storage:nas"]);
+    }
+
+    #[test]
+    fn attempts_that_the_administrator_has_chosen_are_not_added_to() {
+        assert_eq!(
+            restart_minutes("a_mfs", 3, &["write storage:a_mfs", ""]),
+            [0; 0]
+        );
+    }
 
     #[test]
     fn a_restart_that_was_interrupted_long_ago_is_reported_instead_of_finished() {
@@ -266,7 +439,9 @@ mod tests {
         let mut update = |is_blocked, state| {
             let status = json!({"service_status": {"vm:101": {"node": "a", "state": state}}});
             put(&root.path("/etc/pve/ha/manager_status"), status.to_string());
-            restarter.update(&root, is_blocked, Duration::ZERO).unwrap();
+            restarter
+                .update(&root, &ceph_troubles(is_blocked), Duration::ZERO)
+                .unwrap();
         };
         update(true, "started");
         update(false, "error");
@@ -344,7 +519,9 @@ mod tests {
             put(&root.path("/etc/pve/ha/manager_status"), &status);
 
             let now = Duration::from_mins(minute);
-            restarter.update(&root, is_blocked, now).unwrap();
+            restarter
+                .update(&root, &ceph_troubles(is_blocked), now)
+                .unwrap();
             assert_eq!(
                 root.read_text("/etc/pve/ha/resources.cfg").unwrap(),
                 resources(if wanted.is_empty() { requested } else { wanted }),
