@@ -12,7 +12,7 @@ const HOLD_DROP_IN: &str = "/etc/systemd/system/ceph-osd@.service.d/hold.conf";
 /// no resource, and 103 is as CIAS has added it.
 pub(super) fn power_off_site(cluster: &mut CephCluster) -> Result<()> {
     let rack = &cluster.rack;
-    cluster.run("ceph osd add-noout osd.0 && ha-manager set vm:101 --max_restart 0 && ha-manager remove vm:102")?;
+    cluster.run("ceph osd add-noout osd.0 && ha-manager set vm:101 --max_restart 0 --max_relocate 0 && ha-manager remove vm:102")?;
     rack.servers[1].run(&format!(
         r"printf '[Unit]\nConditionPathExists={HOLD_DROP_IN}.over\n' | install -D -m 644 /dev/stdin {HOLD_DROP_IN}"
     ))?;

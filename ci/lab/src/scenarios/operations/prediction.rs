@@ -39,11 +39,14 @@ const PVE9_CHANGES: &[&str] = &[
 ];
 
 /// With these changes a VM remains an HA resource even if it stays down, so each has a VM of its own.
-/// `rule` adds an HA rule for it. `$here` is its node, and `$next` runs the VM `$neighbour`.
+/// `rule` adds an HA rule for it. `$here` is its node, `$next` runs the VM `$neighbour`, and
+/// `$last` is the third.
 const HA_CHANGES: &[&str] = &[
     "rule node \"nodes $here\"",
     "rule node \"nodes $here,$next\" 'strict 1'",
     "rule node \"nodes $here\" 'strict 1'",
+    "rule node 'affinity negative' \"nodes $next\" 'strict 1'",
+    "rule node 'affinity negative' \"nodes $next,$last\" 'strict 1'",
     "with=$neighbour rule resource 'affinity negative'",
     "rule node \"nodes $here,$next\" && with=$neighbour rule resource 'affinity negative'",
     "ha-manager set $id -max_restart 0 && add hookscript: local:snippets/only-here",
@@ -221,12 +224,12 @@ fn create_guests(rack: &Rack, index: usize, changes: &BTreeMap<u32, String>) -> 
         ))?;
     }
 
-    let (here, next) = (NODE_NAMES[index], NODE_NAMES[(index + 1) % 3]);
+    let [here, next, last] = [0, 1, 2].map(|step| NODE_NAMES[(index + step) % 3]);
     for (id, change) in changes {
         rack.wait_until_guest_protected(*id)?;
         rack.note(&format!("guest {id}: {change}"));
         server.run(&format!(
-            "id={id} here={here} next={next} neighbour={NEIGHBOUR}; config=/etc/pve/local/qemu-server/$id.conf; {FUNCTIONS}; {change}"
+            "id={id} here={here} next={next} last={last} neighbour={NEIGHBOUR}; config=/etc/pve/local/qemu-server/$id.conf; {FUNCTIONS}; {change}"
         ))?;
     }
     Ok(())

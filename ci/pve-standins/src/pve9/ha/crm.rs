@@ -8,11 +8,11 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 
 use super::rules::Rules;
-use super::status::{ManagerStatus, Mode, NodeReport, NodeState, Service, ServiceState};
+use super::status::{Disarm, ManagerStatus, Mode, NodeReport, NodeState, Service, ServiceState};
 use super::watchdog::GuardedLock;
 use super::{
     COMMANDS_FILE, CONFIG_LOCK, StopRequest, agent_lock_name, id_of, request_state,
-    requested_state, resources, scaled,
+    requested_state, resource_id, resources, scaled,
 };
 use crate::db::vm::GuestKind;
 use crate::etc_pve;
@@ -68,7 +68,11 @@ fn round(
     };
     manager.update_nodes();
     manager.run_commands()?;
-    manager.update_services()?;
+    if manager.status.disarm.is_some() {
+        manager.disarm()?;
+    } else {
+        manager.update_services()?;
+    }
     manager.status.write(host)
 }
 
@@ -143,8 +147,17 @@ impl Manager<'_> {
 
     fn run_command(&mut self, command: &str) -> Result<()> {
         match command.split(' ').collect::<Vec<_>>()[..] {
+            ["disarm-ha", mode] => {
+                self.status.disarm.get_or_insert(Disarm {
+                    mode: mode.to_owned(),
+                    state: "disarming".to_owned(),
+                });
+            }
+            ["arm-ha"] => self.arm(),
+            ["stop" | "migrate" | "relocate", ..] if self.status.disarm.is_some() => {}
             ["stop", id, _] => request_state(self.host, id, "stopped")?,
             ["enable-node-maintenance", node] => {
+                ensure!(self.status.disarm.is_none(), "HA stack is disarmed");
                 ensure!(self.has_state(node, NodeState::Online), "node not online");
                 let request = [("maintenance".to_owned(), 1)].into();
                 self.status.node_request.insert(node.to_owned(), request);
@@ -179,6 +192,47 @@ impl Manager<'_> {
             _ => bail!("unable to parse crm command"),
         }
         Ok(())
+    }
+
+    /// One round while HA is disarmed. Unlike the real manager, it does not first finish the moves and
+    /// recoveries that are under way: they go on after `arm-ha`. It also keeps its own watchdog open.
+    fn disarm(&mut self) -> Result<()> {
+        use ServiceState::{Freeze, RequestStop, Started, Stopped};
+        let have_all_followed = self.reports.iter().all(|(node, report)| {
+            report.mode == Mode::Disarm || !self.has_state(node, NodeState::Online)
+        });
+        let disarm = self.status.disarm.as_mut().context("HA is armed")?;
+        if have_all_followed {
+            "disarmed".clone_into(&mut disarm.state);
+        }
+        for service in self.status.service_status.values_mut() {
+            service.running = None;
+            if disarm.mode == "freeze" && [Started, Stopped, RequestStop].contains(&service.state) {
+                change_state(service, Freeze)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// In the mode `ignore`, guests may have been migrated by hand.
+    fn arm(&mut self) {
+        if self
+            .status
+            .disarm
+            .take()
+            .is_none_or(|it| it.mode != "ignore")
+        {
+            return;
+        }
+        for (vmid, owner) in nodes::guests(self.host) {
+            if let Some(service) = self
+                .status
+                .service_status
+                .get_mut(&resource_id(owner.kind, vmid))
+            {
+                service.node = owner.node;
+            }
+        }
     }
 
     fn update_services(&mut self) -> Result<()> {

@@ -20,14 +20,16 @@ use crate::pve9::{nodes, read_text};
 /// How long a daemon that is to stop tries to renew its lock. Its node is reset before that.
 const STOP_TIMEOUT: Duration = Duration::from_secs(90);
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_mins(1);
+/// The length of the real daemon's round, in which it tries a start once.
+const RETRY_PAUSE: Duration = Duration::from_secs(10);
 const DEFAULT_MAX_WORKERS: usize = 4;
 
 struct Agent<'a> {
     host: &'a Host,
     lock: GuardedLock,
     report: NodeReport,
-    /// By resource: how often in a row it has failed to start.
-    failed_starts: BTreeMap<String, u32>,
+    /// By resource: how often in a row it has failed to start, and when last.
+    failed_starts: BTreeMap<String, (u32, Instant)>,
 }
 
 pub fn run(host: &Host) -> Result<u8> {
@@ -105,12 +107,15 @@ impl Agent<'_> {
         let has_resources = status.active_count(&me) > 0;
         self.report.mode = if status.wants_maintenance_of(&me) {
             Mode::Maintenance
+        } else if status.disarm.is_some() && stop_mode.is_none() {
+            Mode::Disarm
         } else {
             stop_mode.unwrap_or_default()
         };
 
         ensure!(!status.is_fencing(&me), "node needs to be fenced");
-        if self.report.mode == Mode::Maintenance && !has_resources {
+        let is_idle_in_maintenance = self.report.mode == Mode::Maintenance && !has_resources;
+        if is_idle_in_maintenance || status.disarm.is_some() {
             self.lock.release(host)?;
         } else if self.lock.is_held() || (has_resources && stop_mode.is_none()) {
             self.lock.renew(host)?;
@@ -142,6 +147,10 @@ impl Agent<'_> {
             };
             // A resource that is to run is started again whenever it is found stopped.
             let is_repeated = service.state == ServiceState::Started;
+            let failure = self.failed_starts.get(&id).filter(|_| is_repeated);
+            if failure.is_some_and(|(_, at)| at.elapsed() < scaled(RETRY_PAUSE)) {
+                continue;
+            }
             let outcome = results.get(&service.uid);
             if outcome.is_none_or(|outcome| outcome.exit_code == 0 && is_repeated) {
                 requests.push((guest, service));
@@ -170,10 +179,14 @@ impl Agent<'_> {
             crate::log(&format!("service {id}: {error:#}"));
             // The real daemon has workers, so starts that time out do not cost it its lock.
             self.lock.renew(self.host)?;
-            let failures = self.failed_starts.entry(id.clone()).or_default();
-            *failures += 1;
+            let failures = self
+                .failed_starts
+                .get(&id)
+                .map_or(1, |(count, _)| count + 1);
+            self.failed_starts
+                .insert(id.clone(), (failures, Instant::now()));
             let is_repeated = service.state == ServiceState::Started;
-            if is_repeated && *failures <= super::max_restarts(self.host, &id) {
+            if is_repeated && failures < super::start_attempts(self.host, &id) {
                 return Ok(());
             }
         }

@@ -4,8 +4,8 @@
 //! resources holds a lock in /etc/pve and resets itself 60 s after it last renewed it. The lock
 //! expires after 120 s, and only then do the resources move.
 //!
-//! The stand-ins know no groups or disarming, and never go idle again. A resource that fails
-//! to start more than `max_restart` times is in the state `error`, without a try on another node.
+//! The stand-ins know no groups, and never go idle again. A resource that fails to start gets as
+//! many attempts as there before it is in the state `error`, but all of them on its own node.
 
 pub mod crm;
 pub mod lrm;
@@ -67,16 +67,25 @@ fn requested_state(resource: &Section) -> &str {
 }
 
 pub fn is_managed(host: &Host, guest: u32) -> bool {
+    let disarm = status::ManagerStatus::read(host).disarm;
+    if disarm.is_some_and(|it| it.mode == "ignore") {
+        return false;
+    }
     resources(host)
         .iter()
         .any(|resource| resource.id == guest.to_string() && requested_state(resource) != "ignored")
 }
 
-/// How often a start that failed is tried again.
-fn max_restarts(host: &Host, id: &str) -> u32 {
+/// How often a start is tried. `max_restart` counts anew after each of `max_relocate` relocations.
+fn start_attempts(host: &Host, id: &str) -> u32 {
     let resource = resources(host).into_iter().find(|found| id_of(found) == id);
-    let limit = resource.and_then(|resource| resource.value("max_restart").parse().ok());
-    limit.unwrap_or(1)
+    let limit = |name| {
+        resource
+            .as_ref()
+            .and_then(|it| it.value(name).parse().ok())
+            .unwrap_or(1)
+    };
+    (limit("max_restart") + 1) * (limit("max_relocate") + 1)
 }
 
 fn edit_resources(host: &Host, edit: impl FnOnce(&mut Vec<Section>) -> Result<()>) -> Result<()> {

@@ -4,6 +4,7 @@
 
 use super::status::{ManagerStatus, NodeState, Service, ServiceState};
 use crate::host::Host;
+use crate::pve9::nodes;
 use crate::pve9::sections::{self, Section};
 use crate::pvesm::schema::split_list;
 
@@ -13,30 +14,60 @@ fn members(rule: &Section) -> Vec<String> {
     split_list(rule.value("resources"))
 }
 
+fn affinity_of(rule: &Section) -> &str {
+    match rule.value("affinity") {
+        "" => "positive",
+        affinity => affinity,
+    }
+}
+
+/// Makes "Avoid Nodes" a positive rule for all other nodes. It stays negative, and so without
+/// effect, if it names all nodes or a priority.
+fn invert(rule: &mut Section, mut others: Vec<String>) {
+    let avoided = split_list(rule.value("nodes"));
+    if avoided.len() >= others.len() || rule.value("nodes").contains(':') {
+        return;
+    }
+    others.retain(|node| !avoided.contains(node));
+    rule.values.insert("nodes".to_owned(), others.join(","));
+    rule.values.remove("affinity");
+}
+
 impl Rules {
     pub fn read(host: &Host) -> Self {
         let mut rules = sections::read(host, "/etc/pve/ha/rules.cfg");
         rules.retain(|rule| !rule.values.contains_key("disable"));
+        for rule in &mut rules {
+            if rule.kind == "node-affinity" && affinity_of(rule) == "negative" {
+                invert(
+                    rule,
+                    nodes::all(host).into_iter().map(|it| it.name).collect(),
+                );
+            }
+        }
         Self(rules)
     }
 
-    /// The rules with this `affinity`, which a node affinity lacks, that name one of the `ids`.
-    fn naming(&self, affinity: &str, ids: &[String]) -> Vec<&Section> {
-        let names_one = |rule: &&Section| members(rule).iter().any(|id| ids.contains(id));
-        let rules = self.0.iter().filter(|it| it.value("affinity") == affinity);
-        rules.filter(names_one).collect()
+    /// The rules of this `kind` and `affinity` that name one of the `ids`.
+    fn naming(&self, kind: &str, affinity: &str, ids: &[String]) -> Vec<&Section> {
+        let mut rules = Vec::from_iter(&self.0);
+        rules.retain(|rule| rule.kind == kind && affinity_of(rule) == affinity);
+        rules.retain(|rule| members(rule).iter().any(|id| ids.contains(id)));
+        rules
     }
 
     /// The resource `id` and those that are kept with it.
     fn group(&self, id: &str) -> Vec<String> {
         let alone = vec![id.to_owned()];
-        self.naming("positive", &alone).pop().map_or(alone, members)
+        self.naming("resource-affinity", "positive", &alone)
+            .pop()
+            .map_or(alone, members)
     }
 
     pub fn kept_apart_from(&self, id: &str) -> Vec<String> {
         let group = self.group(id);
         let named = self
-            .naming("negative", &group)
+            .naming("resource-affinity", "negative", &group)
             .into_iter()
             .flat_map(members);
         let others = named.filter(|other| !group.contains(other));
@@ -45,7 +76,10 @@ impl Rules {
 
     /// `None` if a strict rule forbids the node.
     fn priority(&self, id: &str, node: &str) -> Option<i32> {
-        let Some(rule) = self.naming("", &self.group(id)).pop() else {
+        let Some(rule) = self
+            .naming("node-affinity", "positive", &self.group(id))
+            .pop()
+        else {
             return Some(0);
         };
         let listed = split_list(rule.value("nodes"))

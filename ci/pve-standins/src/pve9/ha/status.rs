@@ -21,6 +21,17 @@ pub struct ManagerStatus {
     pub node_request: BTreeMap<String, BTreeMap<String, u8>>,
     /// By the id of the resource.
     pub service_status: BTreeMap<String, Service>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub disarm: Option<Disarm>,
+}
+
+/// Present from `disarm-ha` until `arm-ha`.
+#[derive(Serialize, Deserialize)]
+pub struct Disarm {
+    /// `freeze` or `ignore`.
+    pub mode: String,
+    /// `disarming`, and `disarmed` once all online nodes have followed.
+    pub state: String,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -83,6 +94,7 @@ pub enum Mode {
     Restart,
     Shutdown,
     Maintenance,
+    Disarm,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -115,6 +127,12 @@ impl ManagerStatus {
             .filter(|service| service.node == node || service.target.as_deref() == Some(node))
             .filter(|service| ![Stopped, Freeze, Error].contains(&service.state))
             .count()
+    }
+
+    pub fn is_fully_disarmed(&self) -> bool {
+        self.disarm
+            .as_ref()
+            .is_some_and(|it| it.state == "disarmed")
     }
 
     pub fn is_fencing(&self, node: &str) -> bool {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::{Value, json};
 
-use super::status::{ManagerStatus, Mode, NodeReport, Service, ServiceState};
+use super::status::{Disarm, ManagerStatus, Mode, NodeReport, Service, ServiceState};
 use super::{
     edit_resources, find_mut, id_of, queue_command, requested_state, resource_id, resources,
 };
@@ -17,7 +17,7 @@ use crate::pve9::sections::Section;
 use crate::pvesm::schema::split_list;
 use crate::{clock, etc_pve};
 
-const PROPERTIES: &str = "comment failback? max_relocate max_restart state";
+const PROPERTIES: &str = "auto-rebalance? comment failback? max_relocate max_restart state";
 const STATES: [&str; 5] = ["started", "stopped", "enabled", "disabled", "ignored"];
 /// A daemon whose last report is older than so many seconds counts as dead.
 const MAX_REPORT_AGE: u64 = 30;
@@ -65,6 +65,18 @@ pub fn run(host: &Host, mut args: Args) -> Result<u8> {
             let options = parse("ha-manager crm-command node-maintenance enable <node>", "")?;
             let node = nodes::find(host, options.text("node"))?.name;
             queue_command(host, &format!("{verb}-node-maintenance {node}"))?;
+        }
+        "crm-command disarm-ha" => {
+            let options = parse("ha-manager crm-command disarm-ha <resource-mode>", "")?;
+            options.require_one_of("resource-mode", &["freeze", "ignore"])?;
+            queue_command(
+                host,
+                &format!("disarm-ha {}", options.text("resource-mode")),
+            )?;
+        }
+        "crm-command arm-ha" => {
+            parse("ha-manager crm-command arm-ha", "")?;
+            queue_command(host, "arm-ha")?;
         }
         _ => bail!("ERROR: unknown command 'ha-manager {command}'"),
     }
@@ -211,10 +223,10 @@ pub fn current_status(host: &Host) -> Vec<Value> {
     entries[0]["quorate"] = u8::from(is_quorate).into();
 
     let master = &status.master_node;
-    let (state, armed, watchdog) = if is_fresh(status.timestamp) {
-        ("active", "armed", "active")
+    let state = if is_fresh(status.timestamp) {
+        "active"
     } else {
-        (DEAD, "standby", "standby")
+        DEAD
     };
     if !master.is_empty() {
         let time = clock::ctime(status.timestamp);
@@ -225,11 +237,8 @@ pub fn current_status(host: &Host) -> Vec<Value> {
         ));
     }
     let node = if master.is_empty() { &me } else { master };
-    let mut fencing = entry(
-        "fencing",
-        node,
-        format!("{armed} (CRM watchdog {watchdog})"),
-    );
+    let (armed, text) = fencing_state(&status, is_fresh(status.timestamp));
+    let mut fencing = entry("fencing", node, text);
     fencing["armed-state"] = armed.into();
     entries.push(fencing);
 
@@ -245,6 +254,8 @@ pub fn current_status(host: &Host) -> Vec<Value> {
         };
         let watchdog = if is_alive && !is_waiting {
             "active"
+        } else if report.mode == Mode::Disarm {
+            "released"
         } else {
             "standby"
         };
@@ -277,6 +288,25 @@ pub fn current_status(host: &Host) -> Vec<Value> {
         entries.push(entry);
     }
     entries
+}
+
+/// The value of `armed-state`, and the text of that entry.
+fn fencing_state(status: &ManagerStatus, is_active: bool) -> (&str, String) {
+    match &status.disarm {
+        Some(Disarm { mode, state }) => {
+            let watchdog = if status.is_fully_disarmed() {
+                "released"
+            } else {
+                "active"
+            };
+            (
+                state,
+                format!("{state}, resource mode: {mode} (CRM watchdog {watchdog})"),
+            )
+        }
+        None if is_active => ("armed", "armed (CRM watchdog active)".to_owned()),
+        None => ("standby", "standby (CRM watchdog standby)".to_owned()),
+    }
 }
 
 fn shown_state(service: Option<&Service>, wanted: &str) -> String {

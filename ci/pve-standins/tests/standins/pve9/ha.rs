@@ -108,16 +108,58 @@ fn a_resource_goes_to_its_preferred_node_only_with_failback() {
 }
 
 #[test]
+fn a_resource_leaves_the_node_that_its_rule_avoids() {
+    needs_fuse!();
+    let (lab, _daemons) = cluster_with_resource();
+    let rule = r"node-affinity: away\n\taffinity negative\n\tresources vm:101\n\tnodes node2\n";
+    lab.must_run("node2", &format!("printf '{rule}' >etc/pve/ha/rules.cfg"));
+    wait_for_service(&lab, "node1, started");
+}
+
+#[test]
+fn a_disarmed_manager_releases_the_nodes_watchdog_and_drops_requests() {
+    needs_fuse!();
+    let (lab, _daemons) = cluster_with_resource();
+    let run = |line: &str| output_of(&lab, "node2", line);
+    let marker = lab.path("node2", "run/watchdog-mux.active");
+    let disarm = |mode: &str| {
+        wait_until("an armed watchdog", || marker.exists());
+        run(&format!("ha-manager crm-command disarm-ha {mode}"));
+        let written = format!(r#""disarm":{{"mode":"{mode}","state":"disarmed"}}"#);
+        wait_until(&written, || {
+            lab.read("node2", "etc/pve/ha/manager_status")
+                .contains(&written)
+        });
+        wait_until("a released watchdog", || !marker.exists());
+    };
+
+    disarm("freeze");
+    wait_for_service(&lab, "node2, freeze");
+    run(
+        "ha-manager crm-command node-maintenance enable node2 && qm shutdown 101 && ha-manager crm-command arm-ha",
+    );
+    wait_for_service(&lab, "node2, started");
+    assert!(
+        !lab.read("node2", "etc/pve/ha/manager_status")
+            .contains("maintenance")
+    );
+    assert_eq!(run("qm status 101"), "status: running\n");
+
+    disarm("ignore");
+    assert_eq!(run("qm stop 101 && qm status 101"), "status: stopped\n");
+}
+
+#[test]
 fn a_failed_start_is_repeated_as_often_as_the_resource_allows() {
     needs_fuse!();
     let (lab, _daemons) = cluster_with_resource();
     let lose_disk = "mv mnt/mfs/a/images mnt/mfs/a/away && kill $(cat var/run/qemu-server/101.pid)";
     lab.must_run(
         "node2",
-        &format!("ha-manager set 101 -max_restart 60 && {lose_disk}"),
+        &format!("ha-manager set 101 -max_restart 10 && {lose_disk}"),
     );
-    // Three rounds, which are more than the default allows.
-    for _ in 0..3 {
+    // Ten rounds, which last longer than the four attempts of the default.
+    for _ in 0..10 {
         let report = lab.read("node2", "etc/pve/nodes/node2/lrm_status");
         wait_until("a round", || {
             lab.read("node2", "etc/pve/nodes/node2/lrm_status") != report
