@@ -155,6 +155,7 @@ pub fn assemble_with(
     package
         .conffiles
         .push("/etc/logrotate.d/cias-firstboot".into());
+    package.add_script("preinst", include_str!("../../../overlay/debian/preinst"));
     for (name, text) in flavour.maintainer_scripts() {
         package.add_script(name, text);
     }

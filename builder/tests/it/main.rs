@@ -28,6 +28,7 @@ mod pve9;
 mod pxe;
 #[path = "../../../firstboot/tests/support/released.rs"]
 mod release;
+mod refused_upgrades;
 mod released;
 mod reset;
 mod secrets;

@@ -17,9 +17,16 @@ fn install(root: &Path, script: &str) -> PathBuf {
             .join(script),
     )
     .unwrap();
-    let shown = root.display();
-    let mut inside = text.replace("/usr/share/cias-firstboot/", "dash ./");
+    let inside = redirect_paths(root, &text).replace("/usr/share/cias-firstboot/", "dash ./");
+    let path = root.join(script);
+    fs::write(&path, inside).unwrap();
+    path
+}
 
+/// The text of a script that works below `root`.
+pub fn redirect_paths(root: &Path, script: &str) -> String {
+    let shown = root.display();
+    let mut inside = script.to_owned();
     for path in [
         "/etc/",
         "/var/",
@@ -30,10 +37,7 @@ fn install(root: &Path, script: &str) -> PathBuf {
     ] {
         inside = inside.replace(path, &format!("{shown}{path}"));
     }
-
-    let path = root.join(script);
-    fs::write(&path, inside).unwrap();
-    path
+    inside
 }
 
 /// Runs a script below `root`, and returns its calls of `update-rc.d`.
@@ -74,7 +78,7 @@ const STOCK_LABEL: &str = "initrd=/boot/initrd.img splash=verbose console=ttyS0\
 
 /// A root directory. With `install`, it is one that the installer with this command line is
 /// filling.
-fn root(install: Option<&str>) -> tempfile::TempDir {
+pub fn root(install: Option<&str>) -> tempfile::TempDir {
     let root = tempfile::tempdir().unwrap();
     for dir in [
         "etc/init.d",
@@ -216,7 +220,7 @@ fn removal_enables_the_held_services_in_reverse_order() {
 }
 
 /// Debian 7's inittab, without its comments.
-const INITTAB: &str = "id:2:initdefault:\nsi::sysinit:/etc/init.d/rcS\nl0:0:wait:/etc/init.d/rc 0\nl2:2:wait:/etc/init.d/rc 2\n\
+pub const INITTAB: &str = "id:2:initdefault:\nsi::sysinit:/etc/init.d/rcS\nl0:0:wait:/etc/init.d/rc 0\nl2:2:wait:/etc/init.d/rc 2\n\
                        l6:6:wait:/etc/init.d/rc 6\nz6:6:respawn:/sbin/sulogin\n1:2345:respawn:/sbin/getty 38400 tty1\n";
 
 #[test]

@@ -35,7 +35,7 @@ pub struct DebPackage {
     /// Fields of the control file, in this order; `Installed-Size` is added.
     pub control: Vec<(String, String)>,
     /// Maintainer scripts by name, such as `postinst`.
-    pub(crate) scripts: Vec<(String, String)>,
+    pub scripts: Vec<(String, String)>,
     /// Absolute paths that dpkg treats as configuration.
     pub(crate) conffiles: Vec<String>,
     /// By absolute path; parents are added.

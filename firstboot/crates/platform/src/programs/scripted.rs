@@ -30,6 +30,14 @@ pub const SCRIPT_PROGRAMS: &[ProgramSpec] = &[
         source: "dpkg's manual, inferred",
     },
     ProgramSpec {
+        program: "dpkg-query",
+        package: "dpkg",
+        version: "1.16.18",
+        options: &["-W", "-f"],
+        values: &[],
+        source: "dpkg-query's manual, inferred",
+    },
+    ProgramSpec {
         program: "grep",
         package: "grep",
         version: "2.12",
