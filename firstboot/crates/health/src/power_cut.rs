@@ -45,7 +45,7 @@ const MAX_LIST_BYTES: usize = 500;
 
 /// All times are Unix times.
 #[derive(Serialize, Deserialize)]
-struct BootRecord {
+pub(crate) struct BootRecord {
     boot_id: String,
     alive_at: u64,
     running: BTreeSet<u32>,
@@ -54,7 +54,7 @@ struct BootRecord {
 
 /// The time between a boot that has ended without a shutdown, and the next.
 #[derive(Clone, Serialize, Deserialize)]
-struct Outage {
+pub(crate) struct Outage {
     from: u64,
     until: u64,
     ran_before: BTreeSet<u32>,

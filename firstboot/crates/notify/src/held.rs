@@ -19,7 +19,7 @@ const FILE_SUFFIX: &str = "-held.json";
 const ABANDONED_AFTER_SECONDS: u64 = 300;
 
 #[derive(Serialize, Deserialize)]
-struct HeldEvent {
+pub(crate) struct HeldEvent {
     since: u64,
     event: Event,
 }

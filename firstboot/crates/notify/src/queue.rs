@@ -40,7 +40,7 @@ const MAX_BACKOFF: Duration = Duration::from_hours(1);
 
 /// One message for one channel.
 #[derive(Debug, Serialize, Deserialize)]
-struct QueuedMessage {
+pub(crate) struct QueuedMessage {
     #[serde(rename = "way")]
     channel: NotifyChannel,
     from: String,

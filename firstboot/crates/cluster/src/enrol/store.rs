@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::policy::{EnrolmentState, JoinApplication};
 
 #[derive(Default, Serialize, Deserialize)]
-struct WindowFile {
+pub(crate) struct WindowFile {
     until: u64,
 }
 

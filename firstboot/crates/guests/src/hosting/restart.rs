@@ -43,7 +43,7 @@ static RECORD_LOCK: Mutex<()> = Mutex::new(());
 /// The guests to start if this boot ends without a clean shutdown.
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-struct RunningGuestsRecord {
+pub(crate) struct RunningGuestsRecord {
     guests: BTreeSet<u32>,
     /// Why this node resets itself. Once that is set, `guests` no longer changes.
     reset_reason: Option<String>,

@@ -70,7 +70,7 @@ pub struct ReplacedCopy {
 /// A file of the journal.
 #[derive(Serialize, Deserialize)]
 #[serde(untagged)]
-enum StoredRecord {
+pub(crate) enum StoredRecord {
     /// Earlier releases skip this form. They would ignore new fields, and start a guest that stays
     /// off.
     Commanded {

@@ -50,7 +50,7 @@ const LIST_TIMEOUT: Duration = Duration::from_hours(24);
 const MAX_SECONDS_AHEAD: u64 = 3600;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-struct GuestAccount {
+pub(crate) struct GuestAccount {
     /// All storages together, which is all that release 0.3.0 reads and writes.
     #[serde(flatten)]
     total: StorageAccount,

@@ -2,7 +2,7 @@
 
 mod alarms;
 mod backup_storages;
-mod backups;
+pub(crate) mod backups;
 mod bonds;
 mod calendar;
 mod ceph;

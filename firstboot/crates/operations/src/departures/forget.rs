@@ -36,7 +36,7 @@ const RECOUNT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Stays in `/etc/pve` from the first step of a removal to the last, so that any Master can finish
 /// it.
 #[derive(Serialize, Deserialize)]
-struct RemovalRecord {
+pub(crate) struct RemovalRecord {
     #[serde(rename = "farewell")]
     notice: RemovalNotice,
     /// The node has left by `cias leave`, rather than being removed.

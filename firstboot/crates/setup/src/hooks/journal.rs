@@ -18,7 +18,7 @@ const HOOK_JOURNAL_FILE: &str = "/var/lib/cias/hooks.json";
 pub(super) type HookRuns = BTreeMap<String, HookRun>;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct HookRun {
+pub(crate) struct HookRun {
     pub(super) node: String,
     /// 1 for the first run.
     pub(super) attempt: u32,
@@ -55,7 +55,7 @@ impl HookRun {
 
 /// The runs on this node.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub(super) struct HookJournal {
+pub(crate) struct HookJournal {
     pub(super) node: HookRuns,
     cluster: HookRuns,
 }

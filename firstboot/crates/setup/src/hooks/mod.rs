@@ -4,7 +4,7 @@
 //! A run is recorded before its script starts, and only an administrator begins a second one: a
 //! script need not be idempotent.
 
-mod journal;
+pub(crate) mod journal;
 pub mod schedule;
 mod script;
 

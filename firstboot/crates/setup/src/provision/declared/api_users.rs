@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::{AppliedEntry, EntryAction, EntryPlan, secret_checksum};
 
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
-pub(super) struct AppliedApiUser {
+pub(crate) struct AppliedApiUser {
     role: String,
     privileges: BTreeSet<String>,
     token: String,

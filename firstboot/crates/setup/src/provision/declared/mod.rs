@@ -4,8 +4,8 @@
 //! carried out, from one by the administrator, which stays. An entry that Proxmox VE refuses becomes
 //! a warning, and stops neither the other entries nor the stage.
 
-mod api_users;
-mod storages;
+pub(crate) mod api_users;
+pub(crate) mod storages;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;

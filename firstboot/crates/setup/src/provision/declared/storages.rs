@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use super::{AppliedEntry, EntryAction, EntryPlan, secret_checksum};
 
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
-pub(super) struct AppliedStorage {
+pub(crate) struct AppliedStorage {
     kind: String,
     options: BTreeMap<String, String>,
     secret_checksum: Option<String>,

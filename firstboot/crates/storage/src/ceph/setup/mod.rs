@@ -7,7 +7,7 @@ mod cephfs;
 pub(super) mod osds;
 mod pass;
 mod plan;
-mod record;
+pub(crate) mod record;
 #[cfg(test)]
 mod tests;
 

@@ -34,7 +34,7 @@ pub(super) enum CephFsStage {
 }
 
 #[derive(Default, Serialize, Deserialize)]
-pub(super) struct ClusterRecord {
+pub(crate) struct ClusterRecord {
     stage: ClusterStage,
     #[serde(default)]
     pub(super) cephfs: CephFsStage,
@@ -56,7 +56,7 @@ pub(super) enum Seat {
 /// Only the node itself writes its report, except for the seat of a node that is gone.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct NodeReport {
+pub(crate) struct NodeReport {
     /// The major version of Ceph's packages, once they are installed.
     pub(super) major: Option<u32>,
     pub(super) seat: Seat,
