@@ -114,8 +114,6 @@ pub(crate) struct Rack<'n> {
     pub(crate) platform: Platform,
     /// The site file that new servers get.
     pub(crate) site: DocumentMut,
-    /// An earlier release has mounted `MooseFS`, which the doctor reports while a guest uses it.
-    pub(crate) has_old_mounts: bool,
     /// The size of a new server's blank data disk, if it is not the image's.
     pub(crate) data_disk_size: Option<u64>,
     /// Empty files that new servers have from their first boot.
@@ -164,7 +162,6 @@ impl<'n> Rack<'n> {
             net,
             platform: lab.platform(),
             site,
-            has_old_mounts: false,
             data_disk_size: None,
             marker_files: Vec::new(),
             lab,
@@ -402,7 +399,6 @@ impl<'n> Rack<'n> {
         let is_copying = line.contains("too few copies: MooseFS");
         let is_set_aside =
             line.contains("cias revert") && self.count_mails(&["has set the disks of guest"]) > 0;
-        let is_old_mount = line.contains("mounted by an earlier release") && self.has_old_mounts;
         let is_old_site =
             line.contains("the storage is open") && !decides_storage_access(&self.site);
         let is_own_moosefs = line.starts_with("note: your own MooseFS")
@@ -416,7 +412,6 @@ impl<'n> Rack<'n> {
         (is_verdict && !has_new_fault)
             || is_copying
             || is_set_aside
-            || is_old_mount
             || is_old_site
             || is_own_moosefs
     }

@@ -31,7 +31,7 @@ const APT_UPGRADE: &str = "dpkg-reconfigure -f noninteractive corosync keepalive
 
 /// Starts guest 101 on the third server. The guest notes each block in a file before it writes it
 /// to its disk.
-pub(super) fn start_writer(rack: &Rack) -> Result<()> {
+fn start_writer(rack: &Rack) -> Result<()> {
     rack.servers[2].run(&create_guest_command(
         101,
         "a_mfs",
@@ -41,7 +41,7 @@ pub(super) fn start_writer(rack: &Rack) -> Result<()> {
 }
 
 /// Waits until guest 101 has written more, and checks that its disk has all earlier blocks.
-pub(super) fn check_guest_writes(rack: &Rack, index: usize) -> Result<()> {
+fn check_guest_writes(rack: &Rack, index: usize) -> Result<()> {
     let before = rack.servers[index].run("wc -l </root/guest-101")?;
     rack.wait_on(
         index,
