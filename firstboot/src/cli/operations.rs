@@ -240,7 +240,7 @@ Examples:
     /// which `cias doctor` reports. A repeated command does what is left. Needs root.
     ///
     /// For Proxmox's and Debian's packages, use `cias update`.
-    #[command(after_long_help = after_help(&["cias upgrade cias-firstboot_0.5.0_amd64.deb", "cias upgrade cias-moosefs_4.57.5-1+cias5_amd64.deb", "cias upgrade --back"]))]
+    #[command(after_long_help = after_help(&["cias upgrade cias-firstboot_0.6.0_amd64.deb", "cias upgrade cias-moosefs_4.57.5-1+cias5_amd64.deb", "cias upgrade --back"]))]
     Upgrade {
         /// The package
         #[arg(value_name = "DEB", required_unless_present = "back")]

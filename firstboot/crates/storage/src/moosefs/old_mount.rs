@@ -31,8 +31,9 @@ const MOUNT_VERSION_FILE: &str = "/run/cias/mount-version";
 const BUSY_MOUNT_MARKER: &str = "/run/cias/soft-mount-is-busy";
 
 /// What a mount of [`FAULTY_VERSION`] can do to a guest's disk.
-pub const LOSS_RISK: &str = "a power cut can lose writes that a guest has committed to a raw disk, \
-    and a VM that is stopped while its writes wait can overwrite its disk after it has started elsewhere";
+pub const LOSS_RISK: &str = "a power cut can lose writes that a guest of QEMU 10 or later has \
+    committed to a raw disk, and a VM that is stopped while its writes wait can overwrite its disk \
+    after it has started elsewhere";
 
 /// A container's loop device holds its image through a mount that LXC has detached. The kernel then
 /// names that file without the mount point, and lets the node unmount `MooseFS` all the same.
