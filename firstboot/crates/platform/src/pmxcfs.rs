@@ -258,6 +258,22 @@ pub fn write_shared(path: &Path, bytes: impl AsRef<[u8]>) -> Result<()> {
     Ok(())
 }
 
+/// Creates an empty file on pmxcfs. Returns false if it exists, or if it is a guest's configuration
+/// and any node has a guest with that id.
+pub fn create_new(path: &Path) -> Result<bool> {
+    let shown = path.display();
+    failpoint::hit(&format!("create {shown} before"));
+    let directory_created = path.parent().map_or(Ok(()), create_while_mounted);
+    match directory_created.and_then(|()| std::fs::File::create_new(path)) {
+        Err(error) if error.kind() == ErrorKind::AlreadyExists => return Ok(false),
+        created => created
+            .map_err(|error| classify_write_error(path, error))
+            .with_context(|| format!("creating {shown}"))?,
+    };
+    failpoint::hit(&format!("create {shown} after"));
+    Ok(true)
+}
+
 /// The text of a file that Proxmox VE treats as empty while it is missing. Without pmxcfs every file
 /// is missing, so it must be mounted before and after.
 pub fn read_or_empty(root: &Sysroot, file: &str) -> Result<String> {

@@ -84,7 +84,7 @@ fn removal_stops_at_a_failed_restore(rack: &Rack) -> Result<()> {
         rack.servers[2].run(&format!("vzdump {id} -storage a_mfs"))?;
     }
     for other in &rack.servers[..2] {
-        inject_failure(other, "qmrestore", "*' 106'")?;
+        inject_failure(other, "qmrestore", "*' 106'*")?;
     }
     rack.servers[2].run(HOLD_DELETED_FILE)?;
     rack.sync_disks()?;

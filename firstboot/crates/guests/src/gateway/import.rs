@@ -10,9 +10,9 @@ use cias_host::files;
 use cias_host::outcome::ErrorClass;
 use cias_host::runner::Command;
 use cias_host::system::{Sysroot, System};
-use cias_platform::guests::archive_link;
 use cias_platform::guests::commands::{self, RestoreOptions};
 use cias_platform::guests::list::GuestList;
+use cias_platform::guests::{archive_link, config, local};
 use cias_site::gateway::{self, ARCHIVE_EXTENSIONS, ARCHIVE_ON_NODE, ArchiveDownload, GatewayKind};
 use cias_site::values::redacted_url;
 use cias_state::step::{EXPECTED_LONG_STEP_DURATION, Step, StepFinding};
@@ -22,6 +22,7 @@ use sha2::{Digest, Sha256};
 use super::seed;
 use super::ssh::{self, SshKeyPair};
 use super::vm::{self, GatewayVm, LOCAL_IMAGES_DIR, SetupRecord};
+use crate::restore::placeholder::{remove_placeholder, restore_over_placeholder};
 
 /// How long downloading, restoring or writing an archive may take.
 pub(crate) const ARCHIVE_TIMEOUT: Duration = Duration::from_hours(2);
@@ -36,8 +37,12 @@ pub(super) fn local_archive(root: &Sysroot) -> Option<String> {
         .find(|path| root.exists(path))
 }
 
+/// The placeholder that an interrupted import has left on this node does not count.
 fn vm_exists(root: &Sysroot) -> Result<bool> {
-    Ok(vm::is_on_this_node(root) || GuestList::read(root)?.ids.contains_key(&GATEWAY_VM_ID))
+    if vm::is_on_this_node(root) {
+        return Ok(config::restore_placeholder(root, GATEWAY_VM_ID)?.is_none());
+    }
+    Ok(GuestList::read(root)?.ids.contains_key(&GATEWAY_VM_ID))
 }
 
 fn warning(message: String) -> StepFinding {
@@ -152,6 +157,13 @@ impl ImportGateway {
             download_archive(system, download.context("finding the archive")?)?
         };
 
+        if local::is_being_moved(root, GATEWAY_VM_ID) {
+            return Err(ErrorClass::TryLater.error(format!(
+                "a task of Proxmox VE is at work on the guest {GATEWAY_VM_ID}"
+            )));
+        }
+        remove_placeholder(root, &vm::config_file(), GATEWAY_VM_ID)?;
+
         // Disks are removed only if our own interrupted import has left them.
         let disks = format!("{LOCAL_IMAGES_DIR}/{GATEWAY_VM_ID}");
         if SetupRecord::read(root)?.is_importing {
@@ -167,8 +179,10 @@ impl ImportGateway {
             new_macs: self.0.gateway.kind == GatewayKind::Appliance,
         };
         let restored = archive_link::with_accepted_name(root, &archive, GATEWAY_VM_ID, |path| {
-            let restore = commands::restore_vm(path, GATEWAY_VM_ID, options);
-            system.runner.run(&restore.timeout(ARCHIVE_TIMEOUT))
+            let restore =
+                commands::restore_vm(path, GATEWAY_VM_ID, options).timeout(ARCHIVE_TIMEOUT);
+            let run = |command: &Command| system.runner.run(command).map(drop);
+            restore_over_placeholder(root, &vm::config_file(), GATEWAY_VM_ID, restore, run)
         });
 
         // After a failure that has left nothing, the next guest with this id is an administrator's.
@@ -178,7 +192,7 @@ impl ImportGateway {
         {
             SetupRecord::update(root, |record| record.is_importing = false)?;
         }
-        restored.map(drop)
+        restored
     }
 }
 

@@ -9,12 +9,15 @@ use cias_gateway::vm::SEED_LABEL;
 use cias_host::outcome::ErrorClass;
 use cias_host::testing::Tree;
 use cias_host::testing::cluster::{join, put};
-use cias_platform::programs::Fake;
+use cias_platform::programs::{Fake, Pve9Fake};
+use cias_platform::testing::mark_as_pve9;
 use cias_site::Site;
+use cias_state::testing::run_step_to_completion;
 use cias_storage::moosefs::dialect::ALL_DIALECTS;
 use cias_storage::testing::dpkg_status;
 use sha2::{Digest, Sha256};
 
+use super::import::ImportGateway;
 use super::probe::{GatewayProber, GatewayState};
 use super::vm::{GATEWAY_STATE_DIR, GatewayVm, SetupRecord};
 use super::{rotation, seed, setup, steps};
@@ -79,7 +82,7 @@ fn run_steps(site: &Site, tree: &Tree, fake: &Fake) -> Result<Vec<String>> {
         .iter()
         .filter(|step| !step.name().starts_with("try"))
     {
-        cias_state::testing::run_step_to_completion(step.as_ref(), &system)?;
+        run_step_to_completion(step.as_ref(), &system)?;
         warnings.extend(step.check(&system)?.warnings);
     }
     Ok(warnings)
@@ -210,6 +213,38 @@ fn a_vm_100_that_was_not_imported_becomes_the_zentyal_only_by_its_name() {
         put(&root.path(CONFIG), "name: cias-gateway\n");
         run_steps(&site, &tree, &fake).unwrap();
         assert_eq!(super::recorded_vm(&root, &site).unwrap(), Some(100));
+    }
+}
+
+#[test]
+fn on_pve9_an_import_replaces_its_own_placeholder_and_works_under_an_enforced_range_of_ids() {
+    const PLACEHOLDER: &str = "meta: rtime=1,uid=abcdefghijklmnopqrst\n\n[PENDING]\nmeta: uid=b\n";
+    for kind in ["appliance", "zentyal3"] {
+        let tree = master_node();
+        let root = tree.root();
+        mark_as_pve9(&root);
+        let import = ImportGateway(GatewayVm::of(&site(kind, "a", "")).unwrap());
+        let run = |fake: &Pve9Fake| run_step_to_completion(&import, &fake.on(root.clone()));
+
+        let broken = Pve9Fake::default().fails("qmrestore", 255, "got timeout");
+        run(&broken).unwrap_err();
+        assert!(!root.exists(CONFIG));
+
+        // A power cut leaves this.
+        SetupRecord::update(&root, |record| record.is_importing = true).unwrap();
+        put(&root.path(CONFIG), PLACEHOLDER);
+        let written = root.clone();
+        let fake = Pve9Fake::default()
+            .prints("pvesh get", "[]")
+            .does("qmrestore", move || {
+                assert_eq!(written.read_text(CONFIG).unwrap(), "");
+                restore_vm(&written, kind == "appliance");
+            });
+        run(&fake).unwrap();
+
+        assert_eq!(count_containing(&fake.lines(), " -force 1"), 1);
+        assert!(root.read_text(CONFIG).unwrap().contains("virtio0"));
+        assert!(SetupRecord::read(&root).unwrap().is_imported);
     }
 }
 

@@ -144,7 +144,9 @@ impl GatewayVm {
             return Ok(is_appliance);
         }
         // Nothing on its disk tells a Zentyal from any other VM.
-        let macs = present_macs(root)?.unwrap_or_default();
+        let Some(macs) = present_macs(root)? else {
+            return Ok(false);
+        };
         let record = SetupRecord::read(root)?;
         let is_known = record.is_imported
             || record.is_importing

@@ -21,7 +21,7 @@ use nix::fcntl::Flock;
 use super::{MoveRecord, ReplacedCopy, guest_sync, hand_over, put_back, revert_steps};
 use crate::local::control;
 use crate::restore::archive::{RestoreTrigger, with_retries};
-use crate::restore::{DISK_COPY_TIMEOUT, GuestRestore};
+use crate::restore::{DISK_COPY_TIMEOUT, GuestRestore, placeholder};
 use crate::{GuestMove, MoveMethod, moves, set_aside};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -359,6 +359,9 @@ impl MoveExecutor<'_> {
 
         // A restore without notes was interrupted after its disks had been written.
         let is_restore_unfinished = planned.method.is_restore() && record.notes.is_none();
+        if is_restore_unfinished && self.with_restore(record, |it| it.has_other_guest(id))? {
+            return put_back::after_restoring(root, record, &placeholder::id_is_taken(id));
+        }
         if !control::is_running(system, kind, id)? {
             if is_restore_unfinished {
                 notes = self.with_restore(record, |restore| {

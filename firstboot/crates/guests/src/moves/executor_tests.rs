@@ -27,6 +27,7 @@ const ID: u32 = 101;
 const ARCHIVE: &str = "/mnt/mfs/a/dump/vzdump-lxc-101-2026_01_08-02_00_01.tar.zst";
 const LOCAL_CONFIG: &str = "hostname: web\nrootfs: local-lvm:vm-101-disk-0\n";
 const SHARED_CONFIG: &str = "hostname: web\nrootfs: a_mfs:101/vm-101-disk-0.raw\n";
+const PLACEHOLDER: &str = "lock: create\nmeta: rtime=1,uid=a\n\n[PENDING]\nmeta: uid=b\n";
 const DISK: &str = "pve/vm-101-disk-0";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -90,7 +91,12 @@ impl Node<'_> {
                 state.volumes.insert((to.to_owned(), DISK.to_owned()), data);
                 std::fs::rename(config, root.path(&Lxc.config_file(to, ID))).unwrap();
             }
-            ["pct", "restore", ..] if self.cluster.owner().is_none() => {
+            ["pct", "restore", .., "-force", "1"] => {
+                assert_eq!(std::fs::read_to_string(&config).unwrap(), "");
+                std::fs::write(&config, PLACEHOLDER).unwrap();
+                drop(state);
+                failpoint::hit("during a restore");
+                let mut state = self.cluster.state.lock().unwrap();
                 assert_eq!(state.volumes.insert(here(DISK), "backup"), None);
                 std::fs::write(config, LOCAL_CONFIG).unwrap();
             }

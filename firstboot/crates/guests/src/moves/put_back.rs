@@ -99,6 +99,12 @@ pub fn to_replaced_copy(record: &MoveRecord, why: String) -> MoveRecord {
 /// The new node has failed to restore the guest.
 pub fn after_restoring(root: &Sysroot, record: &MoveRecord, error: &Error) -> Result<MoveRecord> {
     record.undo(root)?;
+    let aside = record.aside_file();
+    if root.try_exists(&aside)? {
+        return Ok(record.failed(&format!(
+            "STAYS DOWN: {error:#}; its settings are in {aside}: once its id is free, remove `.dead` from that name"
+        )));
+    }
     if ErrorClass::of(error) == ErrorClass::Refused {
         return Ok(record.failed(&format!("STAYS DOWN: {error:#}")));
     }

@@ -13,7 +13,7 @@ use super::{hibernation, reattach};
 /// The keys that a restore changes by itself, or that follow the restored volumes, without their
 /// numbers.
 const RESTORE_KEYS: &str =
-    "lock parent unused vmgenid vmstate template unprivileged rootfs mp VE_PRIVATE VE_ROOT";
+    "lock meta parent unused vmgenid vmstate template unprivileged rootfs mp VE_PRIVATE VE_ROOT";
 
 /// Proxmox VE numbers unused disks below this.
 const MAX_UNUSED_DISKS: usize = 256;

@@ -4,6 +4,7 @@
 pub mod archive;
 mod edits;
 pub mod hibernation;
+pub(crate) mod placeholder;
 pub(crate) mod reattach;
 #[cfg(test)]
 mod restore_pve9_tests;
@@ -16,8 +17,8 @@ use std::time::Duration;
 use anyhow::{Result, bail};
 use cias_host::files;
 use cias_host::outcome::ErrorClass;
-use cias_host::runner::Output;
-use cias_host::system::{Sysroot, System};
+use cias_host::runner::{Command, Output};
+use cias_host::system::System;
 use cias_platform::cluster::durability;
 use cias_platform::guests::commands::{self, RestoreOptions};
 use cias_platform::guests::config::{self, GuestConfig};
@@ -28,6 +29,8 @@ use cias_platform::pmxcfs::write_shared;
 use cias_platform::storage;
 
 use self::archive::{ArchiveChooser, BackupArchive, RestoreTrigger, with_retries};
+pub use self::placeholder::remove_placeholder;
+use self::placeholder::{id_is_taken, restore_over_placeholder};
 use crate::moves::CONTAINER_SCRIPT_EXTENSIONS;
 
 /// How long copying the disks of a guest may take.
@@ -60,7 +63,9 @@ impl GuestRestore<'_> {
         let text = root.read_text(self.previous_config)?;
         let guest = GuestConfig::read(root, self.previous_config)?;
 
-        self.remove_own_placeholder(&guest)?;
+        // An interrupted restore has left this.
+        let file = guest.kind.config_file(self.node_name, guest.id);
+        remove_placeholder(root, &file, guest.id)?;
 
         let chooser = ArchiveChooser {
             system: self.system,
@@ -122,6 +127,28 @@ impl GuestRestore<'_> {
         paths
     }
 
+    /// Whether this node has another guest under the id than the one that was being restored. The id
+    /// was free, so an administrator may have used it.
+    pub(crate) fn has_other_guest(&self, id: u32) -> Result<bool> {
+        let root = &self.system.root;
+        let Some(found) = config::read_anywhere(root, id)? else {
+            return Ok(false);
+        };
+        let Some(previous_text) = root.try_read_text(self.previous_config)? else {
+            return Ok(false);
+        };
+
+        // The UUID outlasts a new name or NIC that the restored VM has got meanwhile.
+        let [uuid, found_uuid] = [&previous_text, &found.text].map(|text| {
+            let settings = GuestSettings::parse(found.kind, text);
+            settings.get("smbios1").map(str::to_owned)
+        });
+        let previous = GuestConfig::read(root, self.previous_config)?;
+        let is_same = archive::is_same_guest(&previous, &GuestConfig::read(root, &found.path)?)
+            || (uuid.is_some() && uuid == found_uuid);
+        Ok(!is_same)
+    }
+
     /// Finishes a restore that was interrupted after its disks were written, and returns notes for
     /// the administrator.
     pub(crate) fn finish(&self) -> Result<Vec<String>> {
@@ -155,7 +182,7 @@ impl GuestRestore<'_> {
         let root = &self.system.root;
         if !root.try_exists(self.previous_config)? || config::find_guest(root, guest.id)?.is_some()
         {
-            return Err(ErrorClass::Refused.error(format!("a node has guest {} again", guest.id)));
+            return Err(id_is_taken(guest.id));
         }
 
         // qmrestore creates this image under its old name, and fails if that exists. It usually
@@ -166,22 +193,13 @@ impl GuestRestore<'_> {
                 .output(&storage::free_volume(&image.name))?;
         }
 
-        let unpacked = match guest.kind {
+        match guest.kind {
             GuestKind::Vm => archive_link::with_accepted_name(root, archive, guest.id, |path| {
                 self.unpack_vm(guest.id, path)
             }),
             GuestKind::OpenVz => self.unpack_container(guest, archive),
             GuestKind::Lxc => self.unpack_lxc(guest, archive),
-        };
-        if unpacked.is_err() {
-            self.remove_own_placeholder(guest)?;
         }
-        unpacked
-    }
-
-    /// Frees the guest's id after a restore on this node has failed or was interrupted.
-    fn remove_own_placeholder(&self, guest: &GuestConfig) -> Result<()> {
-        remove_placeholder(&self.system.root, guest.kind, self.node_name, guest.id)
     }
 
     fn unpack_vm(&self, id: u32, archive: &str) -> Result<()> {
@@ -196,8 +214,14 @@ impl GuestRestore<'_> {
             new_macs: false,
         };
         let command = commands::restore_vm(archive, id, options).timeout(DISK_COPY_TIMEOUT);
+        let run = |command: &Command| self.run_qmrestore(id, command);
+        let file = config::vm_config_file(self.node_name, id);
+        restore_over_placeholder(root, &file, id, command, run)
+    }
 
-        let output = self.system.runner.output(&command)?;
+    fn run_qmrestore(&self, id: u32, command: &Command) -> Result<()> {
+        let root = &self.system.root;
+        let output = self.system.runner.output(command)?;
         if output.code == 0 {
             return Ok(());
         }
@@ -271,11 +295,12 @@ impl GuestRestore<'_> {
 
         let root_volume = guest.volumes.iter().find(|volume| volume.key == "rootfs");
         let storage = root_volume.and_then(|volume| volume.storage.as_deref());
-        let command = commands::restore_lxc(archive, guest.id, storage.unwrap_or("local"));
-        self.system
-            .runner
-            .run(&command.timeout(DISK_COPY_TIMEOUT))?;
-        Ok(())
+        let command = commands::restore_lxc(archive, guest.id, storage.unwrap_or("local"))
+            .timeout(DISK_COPY_TIMEOUT);
+        let System { root, runner, .. } = self.system;
+        let run = |command: &Command| runner.run(command).map(drop);
+        let file = guest.kind.config_file(self.node_name, guest.id);
+        restore_over_placeholder(root, &file, guest.id, command, run)
     }
 
     /// Replaces the scripts beside the `restored_config` of an `OpenVZ` container by its current ones.
@@ -337,15 +362,6 @@ fn write_or_remove(path: &Path, text: Option<&str>) -> Result<()> {
         Some(text) => write_shared(path, files::encode_lossless(text)),
         None => files::remove(path),
     }
-}
-
-/// Removes the [placeholder](config::restore_placeholder) of guest `id`, if `node` has one.
-pub fn remove_placeholder(root: &Sysroot, kind: GuestKind, node: &str, id: u32) -> Result<()> {
-    let file = kind.config_file(node, id);
-    if config::restore_placeholder(root, id)?.as_ref() == Some(&file) {
-        files::remove(&root.path(&file))?;
-    }
-    Ok(())
 }
 
 /// The files that qmrestore has created, from its lines

@@ -14,7 +14,7 @@ use cias_platform::testing::mark_as_pve9;
 
 use super::GuestRestore;
 use super::archive::{ArchiveChooser, BackupArchive, RestoreTrigger};
-use super::restore_tests::{cluster, put};
+use super::restore_tests::{cluster, finish_move, put};
 use crate::moves::MoveRecord;
 use crate::moves::executor::{self, MoveStep};
 use crate::{GuestMove, MoveMethod};
@@ -24,6 +24,16 @@ const LXC_ARCHIVE: &str = "/mnt/mfs/a/dump/vzdump-lxc-101-2026_01_08-02_00_01.ta
 
 const VM: &str = "name: web\nscsi0: local-lvm:vm-101-disk-0\n";
 const CONTAINER: &str = "hostname: web\nrootfs: local-lvm:vm-101-disk-0\n";
+
+/// What a failed or interrupted restore leaves: on 9.0 to 9.2, on 9.3, and in some later release.
+const PLACEHOLDERS: [&str; 6] = [
+    "",
+    "lock: create\n",
+    "memory: 128\n",
+    "lock: create\nmeta: rtime=1799000000000,uid=abcdefghijklmnopqrst\n",
+    "memory: 128\nmeta: rtime=1,uid=abcdefghijklmnopqrst\n\n[PENDING]\nmeta: uid=tsrqponmlkjihgfedcba\n",
+    "#being restored\nlock: restore\nmemory: 256\nrestored-from: a\n",
+];
 
 /// A cluster in which the guest 101 has been taken from the node a, for a restore on b.
 fn cluster_with_taken_guest(kind: GuestKind, text: &str) -> Tree {
@@ -182,35 +192,121 @@ fn mount_points_that_the_archive_lacks_are_named() {
 
 #[test]
 fn a_restore_that_fails_is_repeated_frees_the_id_and_keeps_the_firewall_rules() {
-    let tree = cluster_with_taken_guest(GuestKind::Vm, VM);
+    for placeholder in PLACEHOLDERS {
+        let tree = cluster_with_taken_guest(GuestKind::Vm, VM);
+        let root = tree.root();
+        let firewall = config::firewall_file(101);
+        put(&root, &firewall, "current rules");
+        let written = root.clone();
+        let fake = Pve9Fake::default()
+            .prints("vma config", VM)
+            .answers("qmrestore", move |_| {
+                put(&written, &config::firewall_file(101), "archived rules");
+                put(&written, &config::vm_config_file("b", 101), placeholder);
+                Output {
+                    code: 255,
+                    stderr: "no space left".to_owned(),
+                    ..Output::default()
+                }
+            });
+
+        let restored = restore(&root, &fake, GuestKind::Vm, &Volume::is_local);
+
+        assert_fails(restored, ErrorClass::Failed, "no space left");
+        assert_eq!(count_calls(&fake, "qmrestore"), 3);
+        assert_eq!(config::find_guest(&root, 101).unwrap(), None);
+        assert_eq!(root.read_text(&firewall).unwrap(), "current rules");
+    }
+}
+
+#[test]
+fn a_guest_is_restored_although_proxmox_refuses_new_guests_with_its_id() {
+    for (kind, text, reader, command) in [
+        (GuestKind::Vm, VM, "vma config", "qmrestore"),
+        (GuestKind::Lxc, CONTAINER, "tar", "pct restore"),
+    ] {
+        let tree = cluster_with_taken_guest(kind, text);
+        let root = tree.root();
+        let restore_over_existing_guest = move |line: &str| {
+            let file = kind.config_file("b", 101);
+            if !root.exists(&file) || !line.contains(" -force 1") {
+                return Output {
+                    code: 255,
+                    stderr: "guest ID 101 was used before".to_owned(),
+                    ..Output::default()
+                };
+            }
+            put(&root, &file, text);
+            Output::default()
+        };
+        let fake = Pve9Fake::default()
+            .prints(reader, text)
+            .answers(command, restore_over_existing_guest);
+
+        restore(&tree.root(), &fake, kind, &Volume::is_local).unwrap();
+
+        let found = tree.root().read_text(&kind.config_file("b", 101));
+        assert_eq!(found.unwrap(), text);
+    }
+}
+
+#[test]
+fn a_guest_that_an_administrator_has_given_the_free_id_is_left_alone() {
+    for (kind, node, text) in [
+        (GuestKind::Vm, "b", "name: mail\n"),
+        (GuestKind::Vm, "b", "meta: ctime=1\nsmbios1: uuid=1\n"),
+        (GuestKind::Vm, "b", "net0: virtio=AA:00:00:00:00:09\n"),
+        (GuestKind::Vm, "b", "scsi0: local-lvm:vm-101-disk-9\n"),
+        (
+            GuestKind::Vm,
+            "b",
+            "# qmclone temporary file\nlock: clone\n",
+        ),
+        (GuestKind::Lxc, "b", "rootfs: local-lvm:vm-101-disk-9\n"),
+        (GuestKind::Vm, "c", "lock: create\n"),
+    ] {
+        let tree = cluster_with_taken_guest(GuestKind::Vm, VM);
+        let root = tree.root();
+        let planned = GuestMove::new(101, "a", "b", MoveMethod::Restore(VM_ARCHIVE.to_owned()));
+        MoveRecord::automatic(planned).write(&root).unwrap();
+        let file = kind.config_file(node, 101);
+        put(&root, &file, text);
+        let fake = Pve9Fake::default().prints("vma config", VM);
+
+        let outcome = finish_move(&root, &fake);
+
+        let aside = config::set_aside_vm_file("a", 101);
+        assert!(outcome.contains("STAYS DOWN"), "{text}: {outcome}");
+        assert!(outcome.contains(&aside), "{text}: {outcome}");
+        assert_eq!(root.read_text(&aside).unwrap(), VM);
+        assert_eq!(root.read_text(&file).unwrap(), text);
+        assert_eq!(count_calls(&fake, "qm"), 0, "{text}");
+    }
+}
+
+#[test]
+fn a_guest_that_is_created_just_before_the_restore_is_not_overwritten() {
+    let tree = cluster_with_taken_guest(
+        GuestKind::Vm,
+        &format!("{VM}ide2: a_mfs:101/vm-101-cloudinit.qcow2,media=cdrom\n"),
+    );
     let root = tree.root();
-    let firewall = config::firewall_file(101);
-    put(&root, &firewall, "current rules");
-    let written = root.clone();
+    let file = || config::vm_config_file("b", 101);
     let fake = Pve9Fake::default()
         .prints("vma config", VM)
-        .answers("qmrestore", move |_| {
-            put(&written, &config::firewall_file(101), "archived rules");
-            put(&written, &config::vm_config_file("b", 101), "memory: 128\n");
-            Output {
-                code: 255,
-                stderr: "no space left".to_owned(),
-                ..Output::default()
-            }
-        });
+        .does("pvesm free", move || put(&root, &file(), "lock: create\n"));
 
-    let restored = restore(&root, &fake, GuestKind::Vm, &Volume::is_local);
+    let restored = restore(&tree.root(), &fake, GuestKind::Vm, &Volume::is_local);
 
-    assert_fails(restored, ErrorClass::Failed, "no space left");
-    assert_eq!(count_calls(&fake, "qmrestore"), 3);
-    assert_eq!(config::find_guest(&root, 101).unwrap(), None);
-    assert_eq!(root.read_text(&firewall).unwrap(), "current rules");
+    assert_fails(restored, ErrorClass::Refused, "has guest 101 again");
+    assert_eq!(count_calls(&fake, "qmrestore"), 0);
+    assert_eq!(tree.root().read_text(&file()).unwrap(), "lock: create\n");
 }
 
 #[test]
 fn a_restore_that_was_interrupted_begins_again_and_makes_way_for_the_cloud_init_image() {
     let text = format!("{VM}ide2: a_mfs:101/vm-101-cloudinit.qcow2,media=cdrom\n");
-    for placeholder in ["lock: create\n", "memory: 128\n"] {
+    for placeholder in PLACEHOLDERS {
         let tree = cluster_with_taken_guest(GuestKind::Vm, &text);
         let root = tree.root();
         let file = config::vm_config_file("b", 101);

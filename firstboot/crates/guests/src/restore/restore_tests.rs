@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime};
 
 use cias_host::files;
-use cias_host::runner::Output;
-use cias_host::system::Sysroot;
+use cias_host::runner::{Output, Runner};
+use cias_host::system::{Sysroot, System};
 use cias_host::testing::Tree;
 use cias_platform::guests::GuestKind;
 use cias_platform::guests::config::{self, GuestConfig};
@@ -73,12 +73,12 @@ fn fake_programs(root: &Sysroot, restored: &str) -> Fake {
 }
 
 /// Does all steps of the open move, and returns its outcome.
-fn finish_move(root: &Sysroot, fake: &Fake) -> String {
+pub(super) fn finish_move(root: &Sysroot, fake: &dyn Runner) -> String {
     let lock = MoveLock::wait_for(root, 101).unwrap();
     while let Some(record) = moves::find_open(root, 101).unwrap() {
         let (own_name, _) = executor::next_step(root, &record).unwrap().unwrap();
         let executor = MoveExecutor {
-            system: &fake.on(root.clone()),
+            system: &System::new(root.clone(), fake),
             own_name,
             gateway: None,
         };
@@ -379,7 +379,8 @@ fn edit_during_interruption(
     let restored = archived
         .replace("101/1.raw", "101/11.raw")
         .replace("101/2.raw", "101/12.raw")
-        .replace("vmgenid: 1", "vmgenid: 2");
+        .replace("vmgenid: 1", "vmgenid: 2")
+        .replace("rtime=1,uid=a", "rtime=2,uid=b");
     let fake = fake_programs(&root, &restored);
     let restore = || {
         let executor = MoveExecutor {
@@ -458,6 +459,17 @@ fn an_interrupted_restore_keeps_the_edits_that_were_made_meanwhile() {
         let wanted: BTreeSet<&str> = kept.chain(gained.lines()).collect();
         assert_eq!(found.lines().collect::<BTreeSet<_>>(), wanted, "{new}");
     }
+}
+
+#[test]
+fn a_guest_keeps_its_identity_through_an_interrupted_restore_and_a_new_nic() {
+    let text = format!("meta: rtime=1,uid=a\nsmbios1: uuid=1\n{WEB_VM_CONFIG}");
+    let edit = |text: &str| text.replace("00:01", "00:02");
+
+    let found = edit_during_interruption(&text, &text, false, edit);
+
+    assert!(found.starts_with("meta: rtime=1,uid=a\n"), "{found}");
+    assert!(found.contains("00:02"), "{found}");
 }
 
 #[test]

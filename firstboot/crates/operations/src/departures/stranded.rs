@@ -173,7 +173,8 @@ fn end_open_moves(local_node: &LocalNode, name: &str) -> Result<()> {
                 put_back::to_replaced_copy(&record, why).write(root)?;
             }
             MoveStep::Restore(_) | MoveStep::Undo => {
-                restore::remove_placeholder(root, record.planned.kind, name, record.planned.id)?;
+                let (kind, id) = (record.planned.kind, record.planned.id);
+                restore::remove_placeholder(root, &kind.config_file(name, id), id)?;
                 record.undo(root)?;
                 record.remove(root)?;
             }

@@ -78,9 +78,11 @@ fn names_device(key: &str, value: &str) -> bool {
 }
 
 fn is_path_of_node(word: &str) -> bool {
-    let path = Path::new(word);
-    path.is_absolute()
-        && !PATHS_ON_EVERY_NODE
-            .iter()
-            .any(|common| path.starts_with(common))
+    word.starts_with('/') && !is_on_every_node(word)
+}
+
+pub(super) fn is_on_every_node(path: &str) -> bool {
+    PATHS_ON_EVERY_NODE
+        .iter()
+        .any(|common| Path::new(path).starts_with(common))
 }

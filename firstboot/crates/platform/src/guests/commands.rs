@@ -113,6 +113,11 @@ pub fn restore_lxc(archive: &str, id: u32, storage: &str) -> Command {
     on_guest(GuestKind::Lxc, "restore", id).args([archive, "-storage", storage])
 }
 
+/// Lets a `restore` of a VM or an LXC container replace the guest that has its id on this node.
+pub fn replacing_guest(restore: Command) -> Command {
+    restore.args(["-force", "1"])
+}
+
 fn on_guest(kind: GuestKind, action: &str, id: u32) -> Command {
     guest_tool(kind).args([action, &id.to_string()])
 }

@@ -17,6 +17,11 @@ use crate::storage;
 /// The memory of a guest whose configuration does not say, in MiB.
 const DEFAULT_MEMORY_MIB: u64 = 512;
 
+/// The keys that pass a device through, without their numbers.
+const PASSTHROUGH_KEYS: [&str; 8] = [
+    "hostpci", "hostusb", "usb", "serial", "parallel", "virtiofs", "dev", "ivshmem",
+];
+
 /// What Proxmox VE assumes without a `storage.cfg`, which 3.2 lacks until somebody adds a storage.
 const DEFAULT_STORAGE_CFG: &str =
     "dir: local\n\tpath /var/lib/vz\n\tcontent images,iso,vztmpl,rootdir\n";
@@ -65,6 +70,9 @@ pub fn find_guest(root: &Sysroot, id: u32) -> Result<Option<(String, GuestKind)>
 /// one when a restore begins, and leaves it behind if the restore is interrupted or `qmrestore`
 /// fails.
 pub fn restore_placeholder(root: &Sysroot, id: u32) -> Result<Option<String>> {
+    if !host::of(root).restores_over_placeholders() {
+        return Ok(None);
+    }
     let found = read_anywhere(root, id)?.filter(|found| is_placeholder(found.kind, &found.text));
     Ok(found.map(|found| found.path))
 }
@@ -94,11 +102,16 @@ pub fn read_anywhere(root: &Sysroot, id: u32) -> Result<Option<ConfigFile>> {
     Ok(None)
 }
 
-/// Whether `text` is that of a [placeholder](restore_placeholder).
+/// Whether `text` is that of a [placeholder](restore_placeholder). Its lines change with Proxmox's
+/// releases, so it is known by what it lacks (docs/dev/facts-pve-9.md 6.6).
 pub fn is_placeholder(kind: GuestKind, text: &str) -> bool {
-    GuestSettings::parse(kind, text)
-        .entries()
-        .all(|entry| matches!(entry, ("lock", "create") | ("memory", "128")))
+    let guest = GuestConfig::parse(kind, 0, text, &Storages::new());
+    // `qm create` gives this even to a VM that has nothing else yet.
+    let has_uuid = GuestSettings::parse(kind, text).get("smbios1").is_some();
+    let is_guest =
+        has_uuid || !guest.name.is_empty() || !guest.macs.is_empty() || !guest.volumes.is_empty();
+    let is_reserved_for_other_guest = ["clone", "migrate"].contains(&guest.lock.as_str());
+    !is_guest && !is_reserved_for_other_guest
 }
 
 /// A guest's firewall rules, which a restore replaces by those of the archive.
@@ -329,9 +342,8 @@ impl GuestConfig {
                 .iter()
                 .filter(|volume| volume.role == VolumeRole::Disk)
         };
-        let devices = numbered_settings(&[
-            "hostpci", "hostusb", "usb", "serial", "parallel", "virtiofs", "dev", "ivshmem",
-        ]);
+        let devices =
+            |names| numbered_settings(names).filter(|(_, device)| !is_device_of_every_node(device));
         let is_device_of_node = |disk: &Volume| {
             // A container's volume without a storage is a bind mount.
             let is_bind_mount = kind == GuestKind::Lxc && disk.storage.is_none() && disk.is_local();
@@ -364,17 +376,10 @@ impl GuestConfig {
                 .filter(|disk| disk.storage.is_some())
                 .filter_map(|disk| disk.path.clone())
                 .collect(),
-            passthrough_keys: devices
-                .filter(|(_, value)| {
-                    !value
-                        .split(',')
-                        .any(|it| matches!(it, "spice" | "host=spice"))
-                })
-                .map(|(key, _)| (*key).to_owned())
+            passthrough_keys: devices(&PASSTHROUGH_KEYS)
+                .map(|(key, _)| key.to_owned())
                 .collect(),
-            is_bound_to_node: numbered_settings(&["hostpci", "virtiofs", "dev"])
-                .next()
-                .is_some()
+            is_bound_to_node: devices(&["hostpci", "virtiofs", "dev"]).next().is_some()
                 || disks().any(is_device_of_node),
             binding_keys: Vec::new(),
             starts_at_boot: settings.starts_at_boot(),
@@ -422,6 +427,14 @@ impl GuestConfig {
             ..Self::default()
         }
     }
+}
+
+/// Whether a device's `options` name the USB port of a SPICE client, or a path such as `/dev/net/tun`.
+fn is_device_of_every_node(options: &str) -> bool {
+    options.split(',').any(|option| {
+        matches!(option, "spice" | "host=spice")
+            || binding_keys::is_on_every_node(option.trim_start_matches("path="))
+    })
 }
 
 /// The other sections are `[PENDING]`, and those with a colon in their name.

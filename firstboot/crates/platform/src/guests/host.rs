@@ -36,6 +36,9 @@ pub trait GuestHost: Sync {
     /// Whether `qmrestore` takes only archives that are named like those of vzdump.
     fn restores_only_vzdump_names(&self) -> bool;
 
+    /// Whether a restore first reserves the guest's id with a configuration that has no settings.
+    fn restores_over_placeholders(&self) -> bool;
+
     /// Whether CIAS looks for a guest's logical volumes, and sets them aside, as it does files.
     fn manages_logical_volumes(&self) -> bool;
 
@@ -83,6 +86,10 @@ impl GuestHost for Pve3Guests {
     }
 
     fn restores_only_vzdump_names(&self) -> bool {
+        false
+    }
+
+    fn restores_over_placeholders(&self) -> bool {
         false
     }
 
@@ -150,6 +157,10 @@ impl GuestHost for Pve9Guests {
     }
 
     fn restores_only_vzdump_names(&self) -> bool {
+        true
+    }
+
+    fn restores_over_placeholders(&self) -> bool {
         true
     }
 
@@ -258,6 +269,10 @@ mod tests {
             (GuestKind::Lxc, "lxc.net.1.link: eno2", true),
             (GuestKind::Lxc, "features: nesting=1", false),
             (GuestKind::Lxc, "dev0: /dev/dri/card0", true),
+            (GuestKind::Lxc, "dev0: /dev/net/tun", false),
+            (GuestKind::Lxc, "dev0: mode=0666,path=/dev/fuse", false),
+            (GuestKind::Lxc, "dev0: /dev/fuse\\ndev1: /dev/ttyS0", true),
+            (GuestKind::Lxc, "dev0: mapping=card", true),
             (GuestKind::Lxc, "mp0: /srv/photos,mp=/photos", true),
             (GuestKind::Lxc, "lxc.mount.entry: /a a none bind", true),
         ] {

@@ -26,8 +26,15 @@ const START_ALL_TASK: &str = "startall";
 /// The names of Proxmox VE's tasks that stop one guest.
 const STOP_TASKS: [&str; 5] = ["qmshutdown", "qmstop", "qmsuspend", "vzshutdown", "vzstop"];
 
-/// The names of its tasks that migrate or restore one guest.
-const MOVE_TASKS: [&str; 4] = ["qmigrate", "qmrestore", "vzmigrate", "vzrestore"];
+/// The names of its tasks that create, migrate or restore one guest.
+const MOVE_TASKS: [&str; 6] = [
+    "qmcreate",
+    "qmigrate",
+    "qmrestore",
+    "vzcreate",
+    "vzmigrate",
+    "vzrestore",
+];
 
 /// What the programs of Proxmox VE print on standard error when they cannot reach pmxcfs.
 const PMXCFS_UNREACHABLE: &str = "ipcc_send_rec failed";
@@ -150,8 +157,8 @@ pub fn is_being_stopped(root: &Sysroot, id: u32) -> bool {
     has_task(root, &STOP_TASKS, id)
 }
 
-/// Whether Proxmox VE is migrating, restoring or stopping a guest on this node. Its programs run on
-/// when the one that has called them is killed.
+/// Whether Proxmox VE is creating, migrating, restoring or stopping a guest on this node. Its programs
+/// run on when the one that has called them is killed.
 pub fn is_being_moved(root: &Sysroot, id: u32) -> bool {
     let id_argument = id.to_string();
     // The programs are scripts, so their names follow those of Perl and its options.
@@ -428,6 +435,7 @@ mod tests {
             ("perl -T /usr/sbin/qm migrate 101 b", true),
             ("qmrestore /a.vma 101", true),
             ("task UPID:a:1:2:3:vzrestore:101:root@pam:", true),
+            ("task UPID:a:1:2:3:qmcreate:101:root@pam:", true),
             ("qm migrate 1010 b", false),
             ("kvm -id 101 -name restore", false),
         ] {

@@ -77,7 +77,7 @@ pub(super) const QMRESTORE: ProgramSpec = ProgramSpec {
     program: "qmrestore",
     package: "qemu-server",
     version: "3.1",
-    options: &["-storage", "-unique"],
+    options: &["-force", "-storage", "-unique"],
     values: &[],
     source: "QS qmrestore, read (facts.md 8)",
 };

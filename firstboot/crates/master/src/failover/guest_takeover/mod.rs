@@ -340,7 +340,7 @@ fn take_guest(
     let unfinished_restore =
         moves::find_open(root, *id)?.filter(|open| open.planned.method.is_restore());
     if unfinished_restore.is_some() {
-        restore::remove_placeholder(root, *kind, name, *id)?;
+        restore::remove_placeholder(root, &kind.config_file(name, *id), *id)?;
     }
     let mut record = MoveRecord::automatic(planned.clone());
     record.is_requested =

@@ -55,6 +55,7 @@ pub(super) const ROWS: &[ProgramSpec] = &[
             "migrate",
             "restore",
             "-timeout",
+            "-force",
             "-forceStop",
             "-storage",
         ],
