@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cias_guests::moves;
+use cias_guests::{GuestMove, moves};
 use cias_platform::cluster::snapshot::SnapshotFile;
 use cias_platform::cluster::{ClusterStack, ha_fencing};
 use cias_platform::guests::{GuestKind, config, datasets, lvm};
@@ -120,52 +120,48 @@ pub(crate) fn merge(
         merged.take_newest(stack, label, versions, all)?;
     }
     for version in versions.values().flatten() {
-        if version.path.starts_with(MOVES_PATH) {
-            merged.cancel_move(&version.file.text);
+        if let Some(planned) = open_move(version.path, &version.file.text) {
+            merged.cancel_move(&planned);
         }
     }
     Ok(merged)
 }
 
+/// Reads the `text` of the file at `path`, if that is a move of the old cluster without an outcome.
+pub(crate) fn open_move(path: &str, text: &str) -> Option<GuestMove> {
+    let record = moves::parse(path.starts_with(MOVES_PATH).then_some(text)?).ok()?;
+    record.outcome.is_none().then_some(record.planned)
+}
+
+/// Gives a guest that was being restored back to its old node in the texts of `files`, because it would
+/// otherwise belong to none.
+pub(crate) fn cancel_restore(files: &mut BTreeMap<String, String>, planned: &GuestMove) {
+    let GuestMove { id, kind, from, .. } = planned;
+    let is_the_guest = |path: &str| parse_guest_path(path).is_some_and(|guest| guest.id == *id);
+    let has_arrived = files
+        .iter()
+        .any(|(path, text)| is_the_guest(path) && !config::is_placeholder(*kind, text));
+    if !planned.method.is_restore() || has_arrived {
+        return;
+    }
+
+    let old_path = format!("nodes/{from}/{}/{id}.conf", kind.dir_name());
+    if let Some(text) = files.remove(&format!("{old_path}.dead")) {
+        files.retain(|path, _| !is_the_guest(path));
+        files.insert(old_path, text);
+    }
+}
+
 impl MergedFiles {
-    /// Deals with a `record` of the old cluster's journal. A guest that was being restored goes back
-    /// to its old node, because it would otherwise belong to none.
-    fn cancel_move(&mut self, record: &str) {
-        let Ok(record) = moves::parse(record) else {
-            return;
-        };
-        let planned = &record.planned;
-        let path_on = |node: &str| {
-            format!(
-                "nodes/{node}/{}/{}.conf",
-                planned.kind.dir_name(),
-                planned.id
-            )
-        };
-        let is_the_guest =
-            |path: &str| parse_guest_path(path).is_some_and(|guest| guest.id == planned.id);
-        let has_arrived = self
-            .files
-            .iter()
-            .any(|(path, text)| is_the_guest(path) && !config::is_placeholder(planned.kind, text));
+    fn cancel_move(&mut self, planned: &GuestMove) {
         let warning = format!(
             "guest {} was being moved: see that it runs, and `cias revert` if it is missing",
             planned.id
         );
-        if record.outcome.is_none() && !self.warnings.contains(&warning) {
+        if !self.warnings.contains(&warning) {
             self.warnings.push(warning);
         }
-        if !planned.method.is_restore() || record.outcome.is_some() || has_arrived {
-            return;
-        }
-
-        if let Some(text) = self
-            .files
-            .remove(&format!("{}.dead", path_on(&planned.from)))
-        {
-            self.files.retain(|path, _| !is_the_guest(path));
-            self.files.insert(path_on(&planned.from), text);
-        }
+        cancel_restore(&mut self.files, planned);
     }
 
     /// Warns of an administrator's settings in a file that is not carried over.
@@ -506,6 +502,26 @@ mod tests {
                     "priv/cias/ledger/0"
                 ]
             );
+        }
+    }
+
+    #[test]
+    fn only_a_placeholder_gives_way_to_the_guest_that_was_being_restored() {
+        let planned = GuestMove::new(101, "c", "a", cias_guests::MoveMethod::Restore("x".into()));
+        let placeholder = "meta: rtime=1,uid=a\n\n[PENDING]\nmeta: uid=b\n";
+        for (found, wanted) in [(placeholder, "name: web"), ("name: mail", "name: mail")] {
+            let mut files = BTreeMap::from([
+                ("nodes/a/qemu-server/101.conf".into(), found.into()),
+                (
+                    "nodes/c/qemu-server/101.conf.dead".into(),
+                    "name: web".into(),
+                ),
+            ]);
+
+            cancel_restore(&mut files, &planned);
+
+            files.retain(|path, _| parse_guest_path(path).is_some());
+            assert_eq!(files.values().collect::<Vec<_>>(), [wanted]);
         }
     }
 

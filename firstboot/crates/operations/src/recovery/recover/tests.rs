@@ -160,6 +160,24 @@ fn the_sites_files_get_the_new_names_and_the_old_membership_is_left_out() {
 }
 
 #[test]
+fn a_guest_that_was_being_restored_is_recovered_with_its_own_settings() {
+    let settings = settings_with(&[
+        ("nodes/n1/qemu-server/101.conf.dead", "name: web\n"),
+        ("nodes/n2/qemu-server/101.conf", "meta: rtime=1,uid=a\n"),
+        (
+            "priv/cias/moves/101",
+            r#"{"id":101,"from":"n1","to":"n2","way":{"restore":"x"},"outcome":null}"#,
+        ),
+    ]);
+    let stack = cias_platform::cluster::of(&Tree::from_text("").root());
+
+    let files = translate(stack, &settings, &[].into(), "n3");
+
+    let wanted = ("nodes/n3/qemu-server/101.conf".into(), "name: web\n".into());
+    assert_eq!(files.guests, [wanted].into());
+}
+
+#[test]
 fn guests_on_each_local_storage_may_be_restored() {
     let mut files = RecoveredFiles::default();
     let storages = "dir: a_mfs\n\tpath /mnt/mfs/a\n\tshared\n\nlvmthin: local-lvm\n\tvgname pve\n\n\

@@ -13,7 +13,9 @@ use cias_state::catalog::{self, InRecovery};
 use cias_storage::recovery::settings::{GATEWAY_RECORD, SiteSettings};
 use serde::{Deserialize, Serialize};
 
-use crate::recovery::rebuild::merge::{belongs_to_old_cluster, parse_guest_path};
+use crate::recovery::rebuild::merge::{
+    belongs_to_old_cluster, cancel_restore, open_move, parse_guest_path,
+};
 
 /// The beginnings of the paths at which the new cluster has its own keys.
 const OWN_KEYS: [&str; 7] = [
@@ -71,11 +73,11 @@ pub(super) fn translate(
     let has_gateway = settings.etc_pve.0.contains_key(GATEWAY_RECORD);
     let mut files = RecoveredFiles::default();
 
-    for (path, file) in &settings.etc_pve.0 {
+    for (path, text) in &without_open_restores(settings) {
         if belongs_to_old_cluster(stack, path) || begins_with_any(path, &OWN_KEYS) {
             continue;
         }
-        let mut text = file.text.clone();
+        let mut text = text.clone();
         if begins_with_any(path, &NAMING_NODES) {
             text = rename_nodes(&text, names);
         }
@@ -123,6 +125,21 @@ pub(super) fn translate(
         }
     }
     files
+}
+
+/// The texts of the lost `/etc/pve`, in which each guest that was being restored is on its old node.
+fn without_open_restores(settings: &SiteSettings) -> BTreeMap<String, String> {
+    let files = &settings.etc_pve.0;
+    let mut texts = files
+        .iter()
+        .map(|(path, file)| (path.clone(), file.text.clone()))
+        .collect();
+    for (path, file) in files {
+        if let Some(planned) = open_move(path, &file.text) {
+            cancel_restore(&mut texts, &planned);
+        }
+    }
+    texts
 }
 
 /// Whether the new cluster's file at `path` would contradict the recovered ones.
