@@ -66,6 +66,8 @@ pub(super) struct Vm<'a> {
     drive: Option<Drive>,
     /// How many QEMUs have ended.
     stops: usize,
+    /// Whether this QEMU has completed a write since its start or its last flush.
+    is_dirty: bool,
     random: Rng,
     model: Model,
     /// In the order of their numbers, which begin with 1.
@@ -105,6 +107,7 @@ impl<'a> Vm<'a> {
             format,
             drive: None,
             stops: 0,
+            is_dirty: false,
             random,
             model: Model::filled_by(content),
             writes: Vec::new(),
@@ -155,7 +158,10 @@ impl<'a> Vm<'a> {
     pub fn drive(&mut self) -> Result<&mut Drive> {
         let drive = match self.drive.take() {
             Some(drive) => drive,
-            None => self.open(self.node, &self.image, &self.mode().options())?,
+            None => {
+                self.is_dirty = false;
+                self.open(self.node, &self.image, &self.mode().options())?
+            }
         };
         Ok(self.drive.insert(drive))
     }

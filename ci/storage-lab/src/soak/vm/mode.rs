@@ -43,6 +43,10 @@ impl DiskMode {
         matches!(self.cache, "none" | "directsync")
     }
 
+    pub fn uses_threads(self) -> bool {
+        self.aio == "threads"
+    }
+
     /// The options of `qemu-nbd`.
     pub fn options(self) -> [&'static str; 4] {
         ["--cache", self.cache, "--aio", self.aio]

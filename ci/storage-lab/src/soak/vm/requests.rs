@@ -41,13 +41,23 @@ impl Vm<'_> {
         }
         self.writes[count - 1].is_confirmed = true;
 
-        if is_forced || self.mode().is_write_through() {
+        if !is_forced && !self.mode().is_write_through() {
+            self.tally.count("writes: not forced");
+        } else if self.qemu_may_skip_sync() {
+            self.tally
+                .count("writes: forced, but QEMU may not sync them");
+        } else {
             self.model.make_durable(sectors);
             self.tally.count("writes: forced or written through");
-        } else {
-            self.tally.count("writes: others");
         }
+        self.is_dirty = true;
         Ok(())
+    }
+
+    /// With a raw image and `aio=threads`, QEMU 11.1 confirms the first forced write after a start or
+    /// a flush without any sync. It does so on a local file too, and no storage can notice it.
+    fn qemu_may_skip_sync(&self) -> bool {
+        self.format == "raw" && self.mode().uses_threads() && !self.is_dirty
     }
 
     pub(super) fn discard(&mut self, sectors: Range<usize>) -> Result<()> {
@@ -66,6 +76,7 @@ impl Vm<'_> {
         self.drive()?.flush()?;
         self.model.make_durable(0..SECTORS);
         self.unflushed_discards.clear();
+        self.is_dirty = false;
         Ok(())
     }
 
