@@ -22,6 +22,10 @@ pub const MASTER_ADDRESS: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 100);
 const DETACH: &str =
     r#"(read -r pid _ </proc/self/stat; echo "$pid"; exec setsid "$@" >>"$0" 2>&1) &"#;
 
+/// The mount looks its writers up in `/proc`, by their ids in the sandbox, whose own `/proc` is the
+/// caller's. What the mount adds below `/run` is still shared with the sandbox.
+const OWN_PROC: [&str; 3] = ["unshare", "--propagation=unchanged", "--mount-proc"];
+
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub enum Daemon {
     Master,
@@ -180,10 +184,14 @@ impl Node {
         let settings = self.settings_file(daemon);
         let mut command = self.command("sh");
         command.args(["-c", DETACH]).arg(self.file(daemon, "log"));
+        if daemon == Daemon::Mount {
+            command.args(OWN_PROC);
+        }
         command.args(wrapper).arg(self.program(daemon)?).arg("-f");
         if daemon == Daemon::Mount {
             let options = fs::read_to_string(settings)?.trim().replace('\n', ",");
-            command.arg(self.mount()).args(["-o", &options]);
+            command.arg(format!("/run/{}/mount", self.name));
+            command.args(["-o", &options]);
         } else {
             command.arg("-c").arg(settings);
         }

@@ -16,7 +16,7 @@ use crate::host::{Host, output_of};
 /// end, mounts are aborted and disks are thawed, because what waits for them could not be killed.
 const FIRST_PROCESS: &str = r#"
 trap '' INT TERM HUP
-mount -t tmpfs tmpfs /run && ip link add lan up type bridge || exit
+mount --make-shared -t tmpfs tmpfs /run && ip link add lan up type bridge || exit
 read -r pid _ </proc/self/stat
 echo "$pid"
 read -r _

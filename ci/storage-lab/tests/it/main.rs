@@ -2,6 +2,7 @@
 
 mod background;
 mod bad_packets;
+mod calls;
 mod clock;
 mod connection;
 mod copies;

@@ -10,6 +10,7 @@ use anyhow::{Result, ensure};
 use nix::sys::statvfs::{Statvfs, statvfs};
 use storage_lab::Daemon::{Chunkserver, Master};
 use storage_lab::{Cluster, Drive, Guest, Host, Node, Plan, Workload, wait_until};
+use tempfile::{NamedTempFile, TempPath};
 
 use crate::images::{create_image, leave_waiting, open_queue};
 
@@ -42,6 +43,19 @@ fn fill_disk(node: &Node) -> Result<()> {
         node.sync()?;
     }
     Ok(())
+}
+
+/// Leaves the only data disk less than its reserve until the result is dropped. Chunks that exist
+/// can still be written.
+pub fn leave_no_space_for_chunks(node: &Node) -> Result<TempPath> {
+    let free = |path: &Path| statvfs(path).map(|it| it.blocks_available() * it.fragment_size());
+    // A new Master reports no space until it has added it up.
+    wait_until("free space", || free(&node.mount()) != Ok(0))?;
+    let filler = NamedTempFile::new_in(node.data())?.into_temp_path();
+    let length = free(&node.data())? - (32 << 20);
+    node.run("fallocate", &[&"-l", &length.to_string(), &filler])?;
+    wait_until("a full storage", || free(&node.mount()) == Ok(0))?;
+    Ok(filler)
 }
 
 /// Starts a process that fills a block of the file with `n`, and flushes it.
