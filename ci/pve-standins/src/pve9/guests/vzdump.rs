@@ -331,15 +331,14 @@ fn write_tar(host: &Host, guest: &Guest, temporary: &Path, tar: &Path) -> Result
     fs::create_dir(&volumes)?;
     for mount in config.mount_points() {
         if mount.key == "rootfs" || mount.option("backup") == Some("1") {
-            fs::copy(
-                pvesm::volume_path(host, mount.volume)?,
-                volumes.join(mount.key),
-            )
-            .with_context(|| format!("no such volume '{}'", mount.volume))?;
+            // A fresh copy on MooseFS may still get new times while tar reads it, which is an error.
+            let volume = pvesm::volume_path(host, mount.volume)?;
+            ensure!(volume.exists(), "no such volume '{}'", mount.volume);
+            std::os::unix::fs::symlink(volume, volumes.join(mount.key))?;
         }
     }
 
     let (tar, directory) = (tar.to_string_lossy(), temporary.to_string_lossy());
     let [config, volumes] = [SAVED_CONFIG, VOLUME_DIRECTORY].map(|path| format!("./{path}"));
-    host.run("tar", &["cSf", &tar, "-C", &directory, &config, &volumes])
+    host.run("tar", &["chSf", &tar, "-C", &directory, &config, &volumes])
 }
