@@ -9,6 +9,8 @@ pub mod demo; // what `ci/demo` shows
 
 pub mod scenarios; // what servers go through, and what must be true afterwards
 
+pub mod exercise; // uses any throw-away cluster over ssh, as its administrator would
+
 pub mod nemesis; // random faults and commands on a rack
 
 pub mod power_cuts; // seeded power cuts of a rack, under guests that write
@@ -20,6 +22,8 @@ mod ceph; // the servers of a site with Ceph
 mod zfs; // the ISO of Proxmox VE 9 with ZFS
 
 mod in_use; // a rack with large images, slow hardware and busy guests
+
+pub mod recorder; // copies what CIAS stores on a rack's servers
 
 pub mod rack; // whole servers in containers
 

@@ -24,6 +24,9 @@ struct Cli {
     /// The static program of the cluster's stand-ins
     #[arg(long, default_value = "target/bin/pve-standins", global = true)]
     standins: PathBuf,
+    /// Copy what CIAS stores on the servers in containers to this new directory
+    #[arg(long, value_name = "DIR", global = true)]
+    record: Option<PathBuf>,
     #[command(subcommand)]
     command: Command,
 }
@@ -121,6 +124,10 @@ enum Command {
         #[command(flatten)]
         program_args: ProgramArgs,
     },
+    /// Uses a throw-away cluster over ssh as its administrator would, and checks that its guests
+    /// keep every confirmed block
+    #[command(after_help = lab::exercise::HELP)]
+    Exercise(lab::exercise::ExerciseOptions),
     /// Runs scenarios, soak faults and long checks, several at a time, and prints a table
     Ci(lab::ci::CiOptions),
 }
@@ -163,7 +170,11 @@ struct ProgramArgs {
 const MAX_SLOWDOWN: f64 = 5.0;
 
 fn main() -> ExitCode {
-    report_and_exit_code(run(Cli::parse()))
+    let cli = Cli::parse();
+    report_and_exit_code(match cli.record.clone() {
+        Some(directory) => lab::recorder::record_during(&directory, || run(cli)),
+        None => run(cli),
+    })
 }
 
 fn run(cli: Cli) -> Result<()> {
@@ -258,6 +269,7 @@ fn run(cli: Cli) -> Result<()> {
             let lab = factory(program_args)?.rack_lab(pve9, slower)?;
             lab::nemesis::run(&lab, &options, &lab_options)
         }
+        Command::Exercise(options) => lab::exercise::run(&options),
         Command::Ci(options) => lab::ci::run(&options, &cli.work),
     }
 }

@@ -6,6 +6,7 @@ mod cli;
 mod docs;
 mod documents;
 mod drift;
+mod exercise_guest;
 mod failpoints;
 mod grammar;
 #[path = "../../../fuzz-targets/replay/mod.rs"]

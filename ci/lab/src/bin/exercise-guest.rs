@@ -1,0 +1,163 @@
+//! The only program in the guests of `lab exercise`. It writes numbered blocks when it is asked to.
+//!
+//! | started as | it |
+//! |---|---|
+//! | `exercise-guest vm` | is a VM's init, and serves the first SCSI disk on the console |
+//! | `exercise-guest serve FILE` | serves `FILE` on standard input and output |
+//! | `exercise-guest` | is a container's init, and waits for the shutdown |
+//!
+//! A request is a line, and its answer is `answer TAG NUMBER end` or `error TAG TEXT`. The guest has
+//! no state of its own, so it can never write a lost block again unasked.
+//!
+//! | request | does | answers |
+//! |---|---|---|
+//! | `TAG flush GUEST NUMBER` | writes that block, and flushes the disk | `NUMBER` |
+//! | `TAG force GUEST NUMBER` | writes it with `O_DSYNC`, which a SCSI disk gets as FUA | `NUMBER` |
+//! | `TAG count GUEST 0` | reads the disk | the number of the first block that is wrong |
+
+use std::fs::{self, File};
+use std::io::{self, BufRead};
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail, ensure};
+use nix::fcntl::OFlag;
+use nix::mount::{MsFlags, mount};
+use nix::sys::signal::{SigSet, Signal};
+
+const BLOCK_BYTES: usize = 4096;
+
+const READ_BYTES: usize = 256 * BLOCK_BYTES;
+
+const VM_DISK: &str = "/dev/sda";
+
+fn main() -> Result<()> {
+    let args: Vec<String> = std::env::args().skip(1).collect();
+    match args.iter().map(String::as_str).collect::<Vec<_>>()[..] {
+        ["vm"] => run_vm(),
+        ["serve", file] => serve(file),
+        [] => wait_for_shutdown(),
+        _ => bail!("usage: exercise-guest [vm | serve FILE]"),
+    }
+}
+
+fn run_vm() -> Result<()> {
+    let devices = Some("devtmpfs");
+    mount(devices, "/dev", devices, MsFlags::empty(), None::<&str>).context("mounting /dev")?;
+
+    for module in fs::read_to_string("/modules.list")?.lines() {
+        let status = Command::new("/insmod").arg(module).status()?;
+        ensure!(status.success(), "insmod {module}: {status}");
+    }
+
+    // The kernel scans the controller in the background, and there is no udev to announce the disk.
+    while File::open(VM_DISK).is_err() {
+        std::thread::sleep(Duration::from_millis(100));
+    }
+    serve(VM_DISK)
+}
+
+/// LXC asks an init that is not systemd to shut down with `SIGPWR`.
+fn wait_for_shutdown() -> Result<()> {
+    let signals = Signal::SIGPWR | Signal::SIGTERM;
+    SigSet::thread_block(&signals)?;
+    signals.wait()?;
+    Ok(())
+}
+
+fn serve(path: &str) -> Result<()> {
+    let disk = Disk::open(Path::new(path)).with_context(|| format!("opening {path}"))?;
+
+    for line in io::stdin().lock().split(b'\n') {
+        // A serial port drops input during a boot. The asker repeats a request that gets no answer.
+        let line = String::from_utf8_lossy(&line?).into_owned();
+        let [tag, verb, guest, number] = line.split_whitespace().collect::<Vec<_>>()[..] else {
+            continue;
+        };
+        let (Ok(guest), Ok(number)) = (guest.parse(), number.parse()) else {
+            continue;
+        };
+
+        let result = match verb {
+            "flush" => disk.write_and_flush(guest, number).map(|()| number),
+            "force" => write_block(&disk.forced, guest, number).map(|()| number),
+            "count" => disk.count_intact_blocks(guest),
+            _ => continue,
+        };
+        match result {
+            Ok(number) => println!("answer {tag} {number} end"),
+            Err(error) => println!("error {tag} {error}"),
+        }
+    }
+    Ok(())
+}
+
+/// Both files bypass the guest's cache, so that a read shows what the storage has.
+struct Disk {
+    plain: File,
+    forced: File,
+}
+
+impl Disk {
+    fn open(path: &Path) -> io::Result<Self> {
+        let open = |flags: OFlag| {
+            let mut options = File::options();
+            options.read(true).write(true).custom_flags(flags.bits());
+            options.open(path)
+        };
+        Ok(Self {
+            plain: open(OFlag::O_DIRECT)?,
+            forced: open(OFlag::O_DIRECT | OFlag::O_DSYNC)?,
+        })
+    }
+
+    fn write_and_flush(&self, guest: u32, number: usize) -> io::Result<()> {
+        write_block(&self.plain, guest, number)?;
+        self.plain.sync_data()
+    }
+
+    fn count_intact_blocks(&self, guest: u32) -> io::Result<usize> {
+        let mut memory = Vec::new();
+        let buffer = aligned_buffer(&mut memory, READ_BYTES);
+
+        let mut count = 0;
+        loop {
+            let length = self.plain.read_at(buffer, offset_of(count))?;
+            if length < BLOCK_BYTES {
+                return Ok(count);
+            }
+            for block in buffer[..length].chunks_exact(BLOCK_BYTES) {
+                if block != block_text(guest, count).as_bytes() {
+                    return Ok(count);
+                }
+                count += 1;
+            }
+        }
+    }
+}
+
+fn write_block(file: &File, guest: u32, number: usize) -> io::Result<()> {
+    let mut memory = Vec::new();
+    let buffer = aligned_buffer(&mut memory, BLOCK_BYTES);
+    buffer.copy_from_slice(block_text(guest, number).as_bytes());
+    file.write_all_at(buffer, offset_of(number))
+}
+
+/// Lines of text, so that `strings` shows what an image holds.
+fn block_text(guest: u32, number: usize) -> String {
+    let line = format!("guest {guest:010} block {number:08}\n");
+    line.repeat(BLOCK_BYTES / line.len())
+}
+
+fn offset_of(number: usize) -> u64 {
+    (number * BLOCK_BYTES) as u64
+}
+
+/// `O_DIRECT` needs memory that begins at a block's boundary.
+fn aligned_buffer(memory: &mut Vec<u8>, bytes: usize) -> &mut [u8] {
+    *memory = vec![0; bytes + BLOCK_BYTES];
+    let start = memory.as_ptr().align_offset(BLOCK_BYTES);
+    &mut memory[start..start + bytes]
+}
