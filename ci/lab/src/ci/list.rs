@@ -195,7 +195,7 @@ fn check_jobs() -> Vec<CiJob> {
         format!("target/bin/cias-builder packages storage --out target/storage && {command}")
     };
     let sweeps = with_packages("CIAS_SWEEP=all ci/cargo-tests slow");
-    let storage_soak = with_packages("ci/in-memory target/bin/storage-lab soak 36 1");
+    let storage_soak = with_packages("ci/in-memory target/bin/storage-lab soak 42 1");
     let on_new_qemu = with_packages(
         "ci/storage-lab/with-newest-qemu ci/in-memory target/bin/storage-lab soak 60 2",
     );
