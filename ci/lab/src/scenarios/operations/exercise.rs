@@ -132,6 +132,11 @@ impl ExerciseCommand {
             format!("--kernel-root={KERNEL_ROOT}"),
             format!("--slower={slower}"),
         ];
+        // The real `pct` starts no container without LXC.
+        if rack.lab.real_programs.is_some() && rack.servers[0].run("command -v lxc-start").is_err()
+        {
+            arguments.push("--no-container".to_owned());
+        }
         for server in &rack.servers {
             arguments.push(server.run("hostname --ip-address")?);
         }
