@@ -356,13 +356,13 @@ pub(crate) const ALL: &[Scenario] = &[
     },
     Scenario {
         name: "upgrade",
-        description: "three nodes of an earlier release are upgraded with their MooseFS, go back, and elect Masters as a mixed cluster; needs ci/earlier",
+        description: "three nodes of an earlier release are upgraded with their MooseFS and its mounts, go back, and elect Masters as a mixed cluster; needs ci/earlier",
         image: ImageVariant::Services,
         run: upgrade::run,
     },
     Scenario {
         name: "upgrade-alone",
-        description: "a single node of an earlier release gets today's MooseFS while its guests write; needs ci/earlier",
+        description: "a single node of an earlier release gets today's MooseFS while its guests write, and keeps a finding about their mount; needs ci/earlier",
         image: ImageVariant::Services,
         run: upgrade::run_alone,
     },
