@@ -25,6 +25,8 @@ use nix::unistd::Pid;
 use crate::db::vm::{self, GuestKind};
 use crate::failure::die;
 use crate::host::Host;
+use crate::platform::Platform;
+use crate::pve9::guests::identity;
 use crate::pve9::rbd;
 use crate::{etc_pve, pvesm};
 
@@ -309,6 +311,9 @@ impl Guest {
             Some(value) => config.values.insert(key.to_owned(), value.to_owned()),
             None => config.values.remove(key),
         };
-        etc_pve::write(&self.config_path, config.to_string().as_bytes())
+        match Platform::current() {
+            Platform::Pve3 => etc_pve::write(&self.config_path, config.to_string().as_bytes()),
+            Platform::Pve9 => identity::write_config(&self.config_path, &config),
+        }
     }
 }

@@ -89,7 +89,8 @@ pub fn run(mut args: Args) -> Result<u8> {
         replaced,
         unpack_command: unpacker,
     };
-    let mut config = restore.unpack(&path, if is_compressed { "zcat" } else { "cat" })?;
+    let filter = if is_compressed { "zcat" } else { "cat" };
+    let mut config = restore.unpack(&path, filter, &|_| Ok(()))?;
     if is_unique {
         renew_mac_addresses(&mut config)?;
     }
@@ -99,8 +100,13 @@ pub fn run(mut args: Args) -> Result<u8> {
 
 impl RestoreJob {
     /// Writes the disks, and returns the configuration that names them. The program `filter`
-    /// decompresses the archive.
-    pub fn unpack(&self, archive: &Path, filter: &str) -> Result<VmConfig> {
+    /// decompresses the archive. `begin` gets the archive's configuration before anything is changed.
+    pub fn unpack(
+        &self,
+        archive: &Path,
+        filter: &str,
+        begin: &dyn Fn(&VmConfig) -> Result<()>,
+    ) -> Result<VmConfig> {
         let mut reader = self.host.command(filter);
         let mut reader = reader
             .stdin(File::open(archive)?)
@@ -112,7 +118,7 @@ impl RestoreJob {
             .context("finding the archive's stream")?;
 
         let mut disks = BTreeMap::new();
-        let result = self.extract(&mut input, &mut disks);
+        let result = self.extract(&mut input, &mut disks, begin);
         drop(input);
         reader.wait()?;
 
@@ -130,6 +136,7 @@ impl RestoreJob {
         &self,
         input: &mut impl Read,
         disks: &mut BTreeMap<String, NewDisk>,
+        begin: &dyn Fn(&VmConfig) -> Result<()>,
     ) -> Result<VmConfig> {
         let header = VmaHeader::read(input).map_err(|error| self.report_unpack_failure(&error))?;
         let text = header.config(GUEST_CONFIG_NAME)?;
@@ -142,11 +149,9 @@ impl RestoreJob {
         }
         println!("CTIME: {}", clock::ctime(header.created));
 
-        let config = self.allocate_disks(
-            &header,
-            VmConfig::parse(&String::from_utf8_lossy(text)),
-            disks,
-        )?;
+        let archived = VmConfig::parse(&String::from_utf8_lossy(text));
+        begin(&archived)?;
+        let config = self.allocate_disks(&header, archived, disks)?;
 
         let files: BTreeMap<u8, &File> = header
             .devices
@@ -295,15 +300,18 @@ impl RestoreJob {
         bail!("unable to allocate an image name for VM {id} in storage '{storage}'")
     }
 
-    /// Writes the configuration, with every other image of the VMID as an unused disk. If that
-    /// fails, the new disks and the temporary file stay behind.
-    pub fn write_config(&self, mut config: VmConfig) -> Result<()> {
+    /// Makes every other image of the VMID an unused disk.
+    pub fn add_unused_disks(&self, config: &mut VmConfig) {
         let mut unused = pvesm::volumes_of(&self.host, self.id);
         unused.retain(|volume| config.drives().all(|drive| drive.volume != volume));
         for (number, volume) in unused.into_iter().enumerate() {
             config.values.insert(format!("unused{number}"), volume);
         }
+    }
 
+    /// If this fails, the new disks and the temporary file stay behind.
+    fn write_config(&self, mut config: VmConfig) -> Result<()> {
+        self.add_unused_disks(&mut config);
         let file = super::config_directory(&self.host, &self.host.name(), GuestKind::Qemu)
             .join(format!("{}.conf", self.id));
         let temporary = file.with_extension(format!("conf.{}.tmp", std::process::id()));

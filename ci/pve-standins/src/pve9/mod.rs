@@ -11,7 +11,7 @@
 
 mod cephfs;
 pub mod corosync_conf;
-mod guests;
+pub mod guests;
 pub mod ha;
 mod lock;
 pub mod membership;

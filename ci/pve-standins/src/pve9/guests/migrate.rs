@@ -18,7 +18,7 @@ use crate::host::Host;
 use crate::pve9::nodes::{self, Node};
 use crate::pve9::options::Options;
 use crate::pve9::storage;
-use crate::{clock, etc_pve, pvesm};
+use crate::{clock, pvesm};
 
 fn log(text: &str) {
     println!("{} {text}", clock::date_and_time());
@@ -195,7 +195,7 @@ fn transfer(host: &Host, guest: &Guest, target: &Node, volumes: &[String]) -> Re
     fs::rename(&guest.config_path, &moved)
         .with_context(|| format!("Failed to move config to node '{}'", target.name))?;
     guest.stop(host)?;
-    etc_pve::write(&moved, config.to_string().as_bytes())?;
+    super::identity::write_config(&moved, &config)?;
     for volume in volumes {
         fs::remove_file(pvesm::volume_path(host, volume)?)?;
     }

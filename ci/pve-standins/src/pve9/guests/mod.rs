@@ -2,6 +2,7 @@
 //! source; no transcript has a running guest.
 
 pub mod boot;
+pub mod identity;
 pub mod migrate;
 pub mod pct;
 pub mod qm;
@@ -22,7 +23,7 @@ use crate::failure::die;
 use crate::guests::config::{Drive, VmConfig};
 use crate::guests::{Guest, config_directory, find_guest, local_guests};
 use crate::host::Host;
-use crate::{etc_pve, pvesm};
+use crate::pvesm;
 
 /// How messages call a guest.
 const fn noun(kind: GuestKind) -> &'static str {
@@ -109,14 +110,15 @@ fn require_unlocked(guest: &Guest) -> Result<()> {
     }
 }
 
-/// Takes a VMID for a new guest, with a configuration that has nothing but a lock.
+/// Takes a VMID for a new guest, with a configuration that has only a lock and an identity.
 fn reserve(host: &Host, kind: GuestKind, id: u32) -> Result<Guest> {
     if let Some(owner) = nodes::guests(host).get(&id) {
         let noun = noun(owner.kind);
         bail!("{noun} {id} already exists on node '{}'", owner.node);
     }
     let file = config_directory(host, &host.name(), kind).join(format!("{id}.conf"));
-    etc_pve::write(&file, b"lock: create\n")?;
+    identity::claim_vmid(host, id)?;
+    identity::write_config(&file, &VmConfig::parse("lock: create"))?;
     find(host, kind, id)
 }
 

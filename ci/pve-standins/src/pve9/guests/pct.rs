@@ -24,7 +24,7 @@ pub fn run(host: &Host, mut args: Args) -> Result<u8> {
         ),
         "restore" => (
             "pct restore <vmid> <ostemplate> [OPTIONS]",
-            "force? storage unique?".into(),
+            "allow-identity-mismatch? force? storage unique?".into(),
         ),
         "set" => ("pct set <vmid> [OPTIONS]", format!("{SETTINGS} delete")),
         "status" => ("pct status <vmid> [OPTIONS]", String::new()),

@@ -1,4 +1,4 @@
-//! Stand-ins for `qmrestore` and `pct restore` of Proxmox VE 9. All of it was read in the source.
+//! Stand-ins for `qmrestore` and `pct restore` of Proxmox VE 9.3, as its source and its tests show.
 //! Unlike on 3.2, the VMID is taken first, so a guest of another node is noticed before any disk is
 //! written.
 
@@ -8,19 +8,21 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, anyhow, ensure};
 
 use super::vzdump::{SAVED_CONFIG, VOLUME_DIRECTORY};
-use super::{find, noun, remove_volumes, reserve, vmid};
+use super::{find, identity, noun, remove_volumes, reserve, vmid};
 use crate::args::Args;
 use crate::db::vm::GuestKind;
-use crate::guests::Guest;
 use crate::guests::config::{Drive, VmConfig};
 use crate::guests::restore::{RestoreJob, renew_mac_addresses};
+use crate::guests::{Guest, find_guest_on};
 use crate::host::Host;
 use crate::pve9::options::Options;
 use crate::pve9::{nodes, storage};
-use crate::{etc_pve, pvesm};
+use crate::pvesm;
 
 /// The real `qm start` takes an empty cloud-init image for a missing one, and fails to create it.
 const CLOUD_INIT_SIZE: u64 = 4 << 20;
+
+const PENDING_UID: &str = "[PENDING]\nmeta: uid=";
 
 /// The file of a path, or of a volume such as `a_mfs:backup/NAME`.
 fn find_archive(host: &Host, archive: &str) -> Result<PathBuf> {
@@ -32,34 +34,105 @@ fn find_archive(host: &Host, archive: &str) -> Result<PathBuf> {
     Ok(path)
 }
 
-/// Runs `restore` with the guest that `-force` replaces, or else with the VMID newly taken.
+/// A VMID that is locked for a restore.
+struct Reservation<'a> {
+    /// The guest as it was before: the one that `-force` replaces, or one without settings.
+    guest: Guest,
+    /// Its uid, unless it is new or had none.
+    previous_uid: Option<String>,
+    options: &'a Options,
+}
+
+impl Reservation<'_> {
+    /// Refuses the archive of another guest, and replaces the configuration by a placeholder, in which
+    /// the archive's uid is pending.
+    fn begin(&self, archived: &VmConfig) -> Result<()> {
+        let (uid, adoptable) = (identity::uid(archived), self.adoptable_uid(archived));
+        if let (Some(uid), Some(previous), None) = (uid, &self.previous_uid, adoptable) {
+            ensure!(
+                uid == previous || self.options.is_on("allow-identity-mismatch"),
+                "backup belongs to another guest: its uid '{uid}' differs from uid '{previous}' of the existing {} {}",
+                noun(self.guest.kind),
+                self.guest.id
+            );
+        }
+
+        let mut text = String::from("lock: create\n");
+        if self.guest.kind == GuestKind::Qemu {
+            text.push_str("memory: 128\n");
+        }
+        if let Some(uid) = adoptable {
+            text = format!("{text}\n{PENDING_UID}{uid}\n");
+        }
+        identity::write_config(&self.guest.config_path, &VmConfig::parse(&text))
+    }
+
+    fn adoptable_uid<'c>(&self, archived: &'c VmConfig) -> Option<&'c str> {
+        let is_pending = |uid| {
+            self.guest
+                .config_text
+                .contains(&format!("{PENDING_UID}{uid}"))
+        };
+        identity::uid(archived).filter(|uid| self.previous_uid.is_none() || is_pending(*uid))
+    }
+
+    /// Writes the `restored` configuration. It keeps the archive's uid unless another guest has that.
+    fn finish(&self, host: &Host, mut restored: VmConfig) -> Result<()> {
+        let is_unique = self.options.is_on("unique");
+        if is_unique {
+            renew_mac_addresses(&mut restored)?;
+        }
+        let is_in_use = |uid: &str| {
+            nodes::guests(host).iter().any(|(id, owner)| {
+                find_guest_on(host, &owner.node, owner.kind, &id.to_string())
+                    .is_ok_and(|guest| identity::uid(&guest.config()) == Some(uid))
+            })
+        };
+        let adopted = self
+            .adoptable_uid(&restored)
+            .filter(|uid| !is_unique && !is_in_use(uid));
+        identity::write_config_as(&self.guest.config_path, &restored, adopted)
+    }
+}
+
+/// Runs `restore` with the guest that `-force` replaces, or else with the VMID newly taken. It returns
+/// the restored configuration.
 fn with_vmid(
     host: &Host,
     kind: GuestKind,
     options: &Options,
-    restore: impl FnOnce(&Guest) -> Result<()>,
+    restore: impl FnOnce(&Reservation) -> Result<VmConfig>,
 ) -> Result<()> {
     let id = vmid(options)?;
     nodes::require_quorum(host)?;
     let failed = |error| anyhow!("unable to restore {} {id} - {error:#}", noun(kind));
 
-    if let Ok(replaced) = find(host, kind, id)
-        && options.is_on("force")
-    {
+    let replaced = find(host, kind, id).ok().filter(|_| options.is_on("force"));
+    if let Some(replaced) = &replaced {
         if replaced.pid(host).is_some() {
             return Err(failed(anyhow!("vm is running")));
         }
-        super::require_unlocked(&replaced).map_err(failed)?;
-        return restore(&replaced).map_err(failed);
+        super::require_unlocked(replaced).map_err(failed)?;
+        replaced.set_lock(Some("create"))?;
     }
+    let existed = replaced.is_some();
+    let reservation = Reservation {
+        previous_uid: replaced
+            .as_ref()
+            .and_then(|guest| identity::uid(&guest.config()).map(str::to_owned)),
+        guest: replaced
+            .map_or_else(|| reserve(host, kind, id), Ok)
+            .map_err(failed)?,
+        options,
+    };
 
-    let guest = reserve(host, kind, id).map_err(failed)?;
-    restore(&guest).map_err(|error| {
-        // A VM's configuration is only unlocked. Without quorum even the lock stays.
-        if kind == GuestKind::Qemu {
-            let _ = guest.set_lock(None);
+    let restored = restore(&reservation).and_then(|config| reservation.finish(host, config));
+    restored.map_err(|error| {
+        // Without quorum the configuration stays as it is, with its lock.
+        if existed {
+            let _ = find(host, kind, id).and_then(|left| left.set_lock(None));
         } else {
-            let _ = fs::remove_file(&guest.config_path);
+            let _ = fs::remove_file(&reservation.guest.config_path);
         }
         failed(error)
     })
@@ -68,7 +141,8 @@ fn with_vmid(
 #[expect(clippy::needless_pass_by_value, reason = "all programs have one type")]
 pub fn qmrestore(host: &Host, args: Args) -> Result<u8> {
     let usage = "qmrestore <archive> <vmid> [OPTIONS]";
-    let options = Options::parse(usage, "bwlimit force? storage unique?", &args.remaining)?;
+    let known = "allow-identity-mismatch? bwlimit force? storage unique?";
+    let options = Options::parse(usage, known, &args.remaining)?;
     let archive = find_archive(host, options.text("archive"))?;
     let filter = match archive.extension().and_then(|ending| ending.to_str()) {
         Some("zst") => "zstdcat",
@@ -76,7 +150,8 @@ pub fn qmrestore(host: &Host, args: Args) -> Result<u8> {
         _ => "cat",
     };
 
-    with_vmid(host, GuestKind::Qemu, &options, |guest| {
+    with_vmid(host, GuestKind::Qemu, &options, |reservation| {
+        let guest = &reservation.guest;
         // Symbolic links are resolved first.
         let file = fs::canonicalize(&archive)?;
         let name = file.file_name().unwrap_or_default().to_string_lossy();
@@ -94,7 +169,7 @@ pub fn qmrestore(host: &Host, args: Args) -> Result<u8> {
             unpack_command: format!("{filter} {} | vma extract -v -", archive.display()),
         };
         println!("restore vma archive: {}", job.unpack_command);
-        let mut config = job.unpack(&archive, filter)?;
+        let mut config = job.unpack(&archive, filter, &|archived| reservation.begin(archived))?;
         for drive in config.drives().filter(Drive::is_cloud_init) {
             let image = pvesm::volume_path(host, drive.volume)?;
             fs::create_dir_all(image.with_file_name(""))?;
@@ -102,10 +177,8 @@ pub fn qmrestore(host: &Host, args: Args) -> Result<u8> {
                 .map_err(|_| anyhow!("disk image '{}' already exists", image.display()))?
                 .set_len(CLOUD_INIT_SIZE)?;
         }
-        if options.is_on("unique") {
-            renew_mac_addresses(&mut config)?;
-        }
-        job.write_config(config)
+        job.add_unused_disks(&mut config);
+        Ok(config)
     })?;
     Ok(0)
 }
@@ -118,28 +191,23 @@ pub fn restore_container(host: &Host, options: &Options) -> Result<()> {
         return Err(options.invalid("storage", &why));
     }
 
-    with_vmid(host, GuestKind::Lxc, options, |guest| {
+    with_vmid(host, GuestKind::Lxc, options, |reservation| {
         println!(
             "recovering backed-up configuration from '{}'",
             archive.display()
         );
         let unpacked = host.path(&format!("/var/tmp/vzdumptmp{}", std::process::id()));
         fs::create_dir_all(&unpacked)?;
-        let restored = unpack_container(host, guest, &archive, &unpacked, storage);
+        let restored = unpack_container(host, reservation, &archive, &unpacked, storage);
         fs::remove_dir_all(unpacked)?;
-
-        let mut config = restored?;
-        if options.is_on("unique") {
-            renew_mac_addresses(&mut config)?;
-        }
-        etc_pve::write(&guest.config_path, config.to_string().as_bytes())
+        restored
     })
 }
 
 /// Gives each mount point a new volume, which is empty if the archive lacks it.
 fn unpack_container(
     host: &Host,
-    guest: &Guest,
+    reservation: &Reservation,
     archive: &Path,
     unpacked: &Path,
     storage: &str,
@@ -148,9 +216,11 @@ fn unpack_container(
     host.run("tar", &["xf", &archive, "-C", &directory])?;
     let text = fs::read_to_string(unpacked.join(SAVED_CONFIG))
         .context("ERROR: archive contains no configuration file")?;
+    let archived = VmConfig::parse(&text);
+    reservation.begin(&archived)?;
+    let guest = &reservation.guest;
     remove_volumes(host, guest)?;
 
-    let archived = VmConfig::parse(&text);
     let mut config = archived.clone();
     config.values.remove("lock");
     for mount in archived.mount_points().filter(|m| m.volume.contains(':')) {

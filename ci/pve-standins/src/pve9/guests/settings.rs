@@ -7,7 +7,9 @@ use std::fs;
 
 use anyhow::{Context, Result, ensure};
 
-use super::{find, noun, random_bytes, random_uuid, require_unlocked, reserve, start, vmid};
+use super::{
+    find, identity, noun, random_bytes, random_uuid, require_unlocked, reserve, start, vmid,
+};
 use crate::db::vm::GuestKind;
 use crate::guests::Guest;
 use crate::guests::config::VmConfig;
@@ -15,7 +17,7 @@ use crate::host::Host;
 use crate::pve9::options::Options;
 use crate::pve9::{nodes, storage};
 use crate::pvesm::schema::split_list;
-use crate::{clock, etc_pve, pvesm};
+use crate::{clock, pvesm};
 
 /// Options that are no settings of the guest.
 const NOT_SETTINGS: [&str; 6] = [
@@ -131,8 +133,11 @@ pub fn create(host: &Host, kind: GuestKind, options: &Options) -> Result<()> {
     }
     if kind == GuestKind::Qemu {
         add_machine_defaults(&mut config)?;
+    } else {
+        let meta = format!("ctime={}", clock::unix_now());
+        config.values.insert("meta".to_owned(), meta);
     }
-    etc_pve::write(&guest.config_path, config.to_string().as_bytes())?;
+    identity::write_config(&guest.config_path, &config)?;
 
     if options.is_on("start") {
         start(host, &find(host, kind, id)?)?;
@@ -163,6 +168,5 @@ pub fn set(host: &Host, kind: GuestKind, options: &Options) -> Result<()> {
     let mut config = guest.config();
     config.values.retain(|key, _| !deleted.contains(key));
     config.values.append(&mut changes.values);
-    etc_pve::write(&guest.config_path, config.to_string().as_bytes())
-        .context("writing the configuration")
+    identity::write_config(&guest.config_path, &config).context("writing the configuration")
 }

@@ -54,7 +54,37 @@ fn a_machine_and_a_container_come_back_from_their_newest_archives() {
         &format!("{machine} 301"),
         "Content type 'images' is not available on storage 'local'",
     );
-    assert_eq!(run("qm config 301"), "", "the VMID stays taken");
+    assert_refused(&lab, "node1", "qm config 301", "does not exist");
+}
+
+#[test]
+fn a_used_vmid_takes_only_a_restore_over_a_guest_of_the_same_identity() {
+    needs_fuse!();
+    let lab = cluster(1);
+    let run = |line: &str| output_of(&lab, "node1", line);
+    let refused = |line: &str, wanted: &str| assert_refused(&lab, "node1", line, wanted);
+    let uid = |id: u32| run(&format!("qm config {id} | grep -oE 'uid=[a-z2-7]{{20}}$'"));
+    let restore = "qmrestore $PWD/mnt/mfs/a/dump/*.vma";
+    let file = "etc/pve/local/qemu-server/101.conf";
+
+    run("qm create 101 -virtio0 local:0.001 && qm create 102 && vzdump 101 -storage a_mfs");
+    let archived_uid = uid(101);
+    run("qm destroy 101 && echo next-id: enforce=1,lower=101,unique=1 >etc/pve/datacenter.cfg");
+    assert_eq!(run("cat etc/pve/virtual-guest/used-guest-ids"), "101-102\n");
+    refused("pct create 100 none", "out of range");
+    refused(&format!("{restore} 101 -force 1"), "101 was used before");
+    refused(&format!("{restore} 102 -force 1"), "to another guest");
+
+    run(&format!("touch {file}"));
+    refused(&format!("{restore} 101 -force 1 -storage none"), "none");
+    let left = lab.read("node1", file);
+    assert!(left.starts_with("memory: 128\nmeta: rtime="), "{left}");
+    assert!(left.ends_with(&format!("\n\n[PENDING]\nmeta: {archived_uid}")));
+
+    run(&format!("{restore} 101 -force 1 && qm set 101 -name web"));
+    assert_eq!(uid(101), archived_uid);
+    run(&format!("{restore} 103"));
+    assert_ne!(uid(103), archived_uid);
 }
 
 #[test]
