@@ -156,12 +156,11 @@ impl<'a> Vm<'a> {
     }
 
     pub fn drive(&mut self) -> Result<&mut Drive> {
-        let drive = match self.drive.take() {
-            Some(drive) => drive,
-            None => {
-                self.is_dirty = false;
-                self.open(self.node, &self.image, &self.mode().options())?
-            }
+        let drive = if let Some(drive) = self.drive.take() {
+            drive
+        } else {
+            self.is_dirty = false;
+            self.open(self.node, &self.image, &self.mode().options())?
         };
         Ok(self.drive.insert(drive))
     }
