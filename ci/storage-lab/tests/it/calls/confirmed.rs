@@ -114,6 +114,29 @@ fn an_fsync_covers_the_writes_of_every_handle() -> Result<()> {
     Ok(())
 }
 
+/// This test stops no Master: each `mount -o loop` of this machine would wait for it.
+#[test]
+fn a_flush_of_a_containers_volume_waits_for_the_storage() -> Result<()> {
+    let Some(cluster) = start()? else {
+        return Ok(());
+    };
+    let node = cluster.node(CALLER);
+    let device = shell(node, "truncate -s 1M volume; losetup -f --show volume")?;
+    let container = Caller::xfs_io(node, device.trim(), "-d");
+    // The device stays until its last user has ended.
+    node.run("losetup", &[&"--detach", &device.trim()])?;
+    let mut container = container?;
+
+    cluster.node(STORAGE).pause(Chunkserver)?;
+    container.begin("pwrite -S 0x61 0 4k\nfsync")?;
+    ensure_waiting(slice::from_ref(&container))?;
+
+    cluster.node(STORAGE).resume(Chunkserver)?;
+    container.finish()?;
+    assert!(bytes_at(cluster.node(STORAGE), "volume", 0, PAGE)? == [PATTERN; PAGE]);
+    Ok(())
+}
+
 #[test]
 fn a_write_is_appended_only_if_it_has_that_flag() -> Result<()> {
     let Some(cluster) = start()? else {
@@ -158,7 +181,7 @@ const CHANGES: [(&str, &str, &str); 10] = [
 ];
 
 /// Scripts that change something else, each with a script that succeeds if it has been done.
-const OTHER_CHANGES: [(&str, &str); 6] = [
+const OTHER_CHANGES: [(&str, &str); 5] = [
     ("echo old >empty; : >empty", "test -e empty -a ! -s empty"),
     (
         ": >mode; chmod 604 mode; chown 7:8 mode; touch -d @99 mode",
@@ -175,12 +198,6 @@ const OTHER_CHANGES: [(&str, &str); 6] = [
     (
         "mkdir made gone; ln -s x made/link; ln state made/name; rmdir gone; : >file; rm file",
         "test -L made/link -a made/name -ef state -a ! -e gone -a ! -e file",
-    ),
-    // The loop device stays attached until the power cut.
-    (
-        "truncate -s 1M volume; exec 3<>$(losetup -f --show volume); losetup -d /proc/self/fd/3
-        printf data | dd conv=fsync status=none >&3; sleep 600 >/dev/null 2>&1 &",
-        "test $(head -c 4 volume) = data",
     ),
 ];
 
