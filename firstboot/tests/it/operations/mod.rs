@@ -10,6 +10,7 @@ mod commands;
 mod exclusion;
 mod ha_rules;
 mod hooks;
+mod new_mounts;
 mod outcomes;
 mod pve9;
 mod qdevice;
