@@ -63,25 +63,6 @@ fn disk_line(dialect: &Dialect, disk: &DataDisk) -> String {
     }
 }
 
-/// `wanted` as the next `mfshdd.cfg` of a running chunkserver that has read `existing`.
-///
-/// Version 4 refuses new chunks for minutes when a disk without a limit gets one, as it would after
-/// a rollback to release 0.2.0, and that release's mounts then fail. So a disk that had a limit gets
-/// `=`, which counts as one and yet measures the free space.
-pub(super) fn keep_disks_limited(wanted: &str, existing: &str) -> String {
-    let mut text = String::new();
-    for line in wanted.lines() {
-        let with_limit = format!("{} ", line.trim_start_matches('*'));
-        let had_limit = with_limit.starts_with('/')
-            && existing
-                .lines()
-                .any(|old| old.trim_start_matches('*').starts_with(&with_limit));
-        text.push_str(line);
-        text.push_str(if had_limit { " =\n" } else { "\n" });
-    }
-    text
-}
-
 /// Renders `file` for one node. With `requires_auth` the metadata server refuses chunkservers that
 /// lack the site's code.
 pub(crate) fn render_config(
@@ -187,17 +168,6 @@ mod tests {
             true,
         )
         .unwrap()
-    }
-
-    #[test]
-    fn only_a_disk_that_had_a_limit_keeps_one() {
-        let limited = "# x\n/data/disk1 -64MiB\n/data/disk20 -64MiB\n";
-        let wanted = "# x\n*/data/disk1\n/data/disk2\n";
-        let kept = "# x\n*/data/disk1 =\n/data/disk2\n";
-        assert_eq!(keep_disks_limited(wanted, limited), kept);
-        assert_eq!(keep_disks_limited(wanted, kept), kept);
-        assert_eq!(keep_disks_limited(wanted, wanted), wanted);
-        assert_eq!(keep_disks_limited(limited, limited), limited);
     }
 
     /// With `CIAS_WRITE_FIXTURES=1` the expected files are rewritten: review the difference.

@@ -12,9 +12,7 @@ use cias_state::step::StepFinding;
 use nix::unistd::geteuid;
 
 use super::super::account::{daemon_account, is_owned_by};
-use super::super::conf::{
-    DRAIN_MARKER, MAX_REVEALED_BYTES, keep_disks_limited, render_closed_exports, render_config,
-};
+use super::super::conf::{DRAIN_MARKER, MAX_REVEALED_BYTES, render_closed_exports, render_config};
 use super::super::config_file::{ConfigFile, GENERATED_HEADER, MFS_CONFIG_DIR};
 use super::super::daemon::MfsDaemon;
 use super::super::data_disks::{DiskAccess, mounted_data_disks};
@@ -151,7 +149,7 @@ fn plan(node: &StepContext, dialect: &Dialect, system: &System) -> Result<Vec<Ac
     let requires_auth = auth::is_required(&system.root);
     let requires_password = open_mounts::is_password_required(&system.root, &node.site)?;
     for file in ConfigFile::ALL {
-        let mut wanted = if file == ConfigFile::Exports && requires_password {
+        let wanted = if file == ConfigFile::Exports && requires_password {
             render_closed_exports(dialect, &node.site)?
         } else {
             render_config(
@@ -172,14 +170,6 @@ fn plan(node: &StepContext, dialect: &Dialect, system: &System) -> Result<Vec<Ac
         let is_ours = existing
             .as_ref()
             .is_some_and(|existing| existing.starts_with(GENERATED_HEADER));
-        if file == ConfigFile::Disks
-            && is_ours
-            && MfsDaemon::Chunkserver.pid(&system.root).is_some()
-            && let Some(existing) = &existing
-        {
-            wanted = keep_disks_limited(&wanted, existing);
-        }
-
         let is_current =
             is_ours && existing.as_deref().map(normalized_lines) == Some(normalized_lines(&wanted));
         let lacks_padding = existing
