@@ -174,13 +174,9 @@ impl Fault {
                 follows_stall,
             } => {
                 if follows_stall {
-                    Obstacle::StalledChunkservers.during(cluster, &images, || {
-                        sleep(WAITING_TIME);
-                        cluster.cut_power(nodes)
-                    })?;
-                } else {
-                    cluster.cut_power(nodes)?;
+                    stall_before_power_cut(cluster, nodes)?;
                 }
+                cluster.cut_power(nodes)?;
                 cluster.power_on(nodes)?;
             }
             Self::Kill { obstacle, time, .. } => match obstacle {
@@ -221,6 +217,23 @@ impl Fault {
         }
         cluster.wait_for_chunkservers(NODES)
     }
+}
+
+/// The other nodes' chunkservers go on as soon as the victims are cut off. They must not wait for the
+/// victims' disks to be mounted again, which any loop device of this machine can hold up.
+fn stall_before_power_cut(cluster: &Cluster, victims: &[usize]) -> Result<()> {
+    for node in cluster.nodes() {
+        node.pause(Daemon::Chunkserver)?;
+    }
+    sleep(WAITING_TIME);
+
+    for &victim in victims {
+        cluster.node(victim).cut_link()?;
+    }
+    for survivor in (0..NODES).filter(|node| !victims.contains(node)) {
+        cluster.node(survivor).resume(Daemon::Chunkserver)?;
+    }
+    Ok(())
 }
 
 #[cfg(test)]

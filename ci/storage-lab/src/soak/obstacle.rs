@@ -75,10 +75,9 @@ impl Obstacle {
                 let first = cluster.node(0);
                 first.run("rm", &[&"-r", &snapshots(first)]).map(drop)
             }
-            // A power cut may have ended some.
-            Self::StalledChunkservers => nodes
-                .filter(|node| node.pid(Daemon::Chunkserver).is_some())
-                .try_for_each(|node| node.resume(Daemon::Chunkserver)),
+            Self::StalledChunkservers => {
+                nodes.try_for_each(|node| node.resume(Daemon::Chunkserver))
+            }
             Self::CutOff(node) => cluster.node(node).restore_link(),
         }
     }
