@@ -21,7 +21,7 @@ const LOCAL_PATHS: &[&str] = &[
     "etc/cias",
     "var/lib/cias",
     "var/lib/mfs/history.json",
-    "data/disk1/cias-recovery/bundle",
+    "data/disk1/cias-recovery",
 ];
 const SHARED_PATHS: &[&str] = &["etc/pve/priv/cias", "etc/pve/nodes"];
 
@@ -114,7 +114,8 @@ fn is_stored_data(path: &Path) -> bool {
     let is_package = has(&[".deb", "/repack/"]);
     let is_lock = ["lock", "/look"].iter().any(|end| path.ends_with(end));
     let is_being_written = has(&[".tmp.", ".cias-new"]);
-    !(is_of_proxmox || is_package || is_lock || is_being_written)
+    let is_beside_bundle = has(&["cias-recovery/"]) && !path.ends_with("/bundle");
+    !(is_of_proxmox || is_beside_bundle || is_package || is_lock || is_being_written)
 }
 
 /// The root directories of the containers that this process has started.
@@ -150,7 +151,8 @@ mod tests {
         for server in [
             "/etc/hostname = a\n/etc/cias/site.toml = x\n/var/lib/cias/moves.json = long\n\
              /var/lib/cias/next.deb = x\n/etc/pve/nodes/a/cias.json = x\n/etc/pve/nodes/a/pve-ssl.key = x\n",
-            "/etc/hostname = a\n/var/lib/cias/moves.json = {}\n",
+            "/etc/hostname = a\n/var/lib/cias/moves.json = {}\n\
+             /data/disk1/cias-recovery/1f/bundle = x\n/data/disk1/cias-recovery/1f/bundle.previous = x\n",
             "/etc/hostname = b\n/etc/cias/site.toml = x\n/var/lib/cias/moves.json = other\n",
         ] {
             recording.add_server(Tree::from_text(server).path());
@@ -171,6 +173,7 @@ mod tests {
         assert_eq!(
             found,
             [
+                "a/data/disk1/cias-recovery/1f/bundle = x",
                 "a/etc/cias/site.toml = x",
                 "a/var/lib/cias/moves.json = long",
                 "b/var/lib/cias/moves.json = other",
