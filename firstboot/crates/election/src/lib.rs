@@ -6,3 +6,6 @@
 
 pub mod founder;
 pub mod master;
+
+#[cfg(any(test, feature = "testing"))]
+pub mod testing;

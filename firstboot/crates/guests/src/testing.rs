@@ -5,6 +5,8 @@
     reason = "a fixture that fails ends its test"
 )]
 
+pub mod json_formats;
+
 use cias_site::Site;
 use cias_site::testing::example;
 

@@ -23,6 +23,9 @@ pub mod status;
 pub mod support;
 mod tracker;
 
+#[cfg(any(test, feature = "testing"))]
+pub mod testing;
+
 use anyhow::{Context, Result};
 use cias_host::system::Sysroot;
 use cias_status_page::promises::{HealthReading, ProbeResult, Promise, PromiseState, problems_in};

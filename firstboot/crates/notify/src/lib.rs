@@ -19,6 +19,9 @@ mod timeline;
 mod webhook;
 mod webhook_request;
 
+#[cfg(any(test, feature = "testing"))]
+pub mod testing;
+
 use std::collections::BTreeMap;
 use std::path::Path;
 

@@ -27,6 +27,9 @@ pub mod evacuation; // Takes the guests and the Master's role off a node.
 
 pub mod common; // The local node, locks, requests and reports.
 
+#[cfg(any(test, feature = "testing"))]
+pub mod testing;
+
 pub use common::local_node::{Confirmation, LocalNode};
 pub use common::report::OperationReport;
 pub use serve::{run_cluster_operation, run_operation, serve_request};

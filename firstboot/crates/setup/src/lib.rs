@@ -18,3 +18,6 @@ pub mod rejoin;
 pub mod run;
 pub mod site_file;
 pub mod start_over;
+
+#[cfg(any(test, feature = "testing"))]
+pub mod testing;

@@ -1,5 +1,7 @@
 //! Fixtures for the tests of this crate and of those above it.
 
+pub mod json_formats;
+
 use anyhow::Result;
 use cias_host::system::Sysroot;
 use cias_host::testing::Tree;

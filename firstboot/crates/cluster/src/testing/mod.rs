@@ -6,6 +6,7 @@
     reason = "a fixture that fails ends its test"
 )]
 
+pub mod json_formats;
 pub mod networks;
 #[cfg(test)]
 pub(crate) mod simulated;

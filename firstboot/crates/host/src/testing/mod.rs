@@ -8,12 +8,14 @@
 
 mod captured_log;
 pub mod cluster;
+mod json_format;
 mod skip;
 pub mod sources;
 mod sweep;
 mod tree;
 
 pub use captured_log::CapturedLog;
+pub use json_format::{JsonFormat, json_format};
 pub use skip::{has_program, is_root, skip};
 pub use sweep::sweep;
 pub use tree::Tree;

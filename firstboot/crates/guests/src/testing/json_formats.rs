@@ -1,0 +1,13 @@
+//! The types of this crate's stored JSON files.
+
+use cias_host::testing::{JsonFormat, json_format};
+
+use crate::hosting::restart::RunningGuestsRecord;
+use crate::moves::StoredRecord;
+use crate::set_aside::SetAsideCopy;
+
+pub const JSON_FORMATS: &[JsonFormat] = &[
+    json_format::<RunningGuestsRecord>("/var/lib/cias/running-guests.json"),
+    json_format::<StoredRecord>("/priv/cias/moves/*"),
+    json_format::<SetAsideCopy>("/priv/cias/set-aside/*"),
+];
