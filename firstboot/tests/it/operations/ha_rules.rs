@@ -256,7 +256,7 @@ fn while_ha_is_disarmed_no_guest_restarts_and_no_node_is_evacuated() {
             let node = with_containers(&[(host, "started")], "");
             set_in_status(&node, &["disarm"], &disarm);
             let before = pve_snapshot(&node);
-            for command in ["maintenance on --stop-guests --yes", "leave --yes"] {
+            for command in ["maintenance on --stop-guests", "leave --yes"] {
                 assert_prints(&node, command, 5, &[ARM]);
             }
             assert_eq!(pve_snapshot(&node), before);
