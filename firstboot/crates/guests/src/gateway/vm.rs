@@ -12,7 +12,7 @@ use cias_host::system::{Sysroot, System};
 use cias_platform::cluster::durability;
 use cias_platform::guests::config::{self, GuestConfig};
 use cias_platform::guests::settings::GuestSettings;
-use cias_platform::guests::{GuestKind, commands, local};
+use cias_platform::guests::{GuestKind, commands, host, local};
 use cias_platform::pmxcfs;
 use cias_site::gateway::{GatewayConfig, GatewayKind};
 use cias_site::{InterfaceAddress, Site};
@@ -84,7 +84,9 @@ pub(super) fn present_macs(root: &Sysroot) -> Result<Option<BTreeSet<String>>> {
         return Ok(None);
     };
     let guest = GuestConfig::parse(kind, GATEWAY_VM_ID, &text, &BTreeMap::new());
-    Ok((!config::is_placeholder(kind, &text)).then_some(guest.macs))
+    let is_placeholder =
+        host::of(root).restores_over_placeholders() && config::is_placeholder(kind, &text);
+    Ok((!is_placeholder).then_some(guest.macs))
 }
 
 /// The id of the gateway VM, if the cluster has one. A guest that merely has that id is an ordinary
