@@ -198,7 +198,7 @@ fn an_iso_that_cannot_be_customized_is_refused_before_a_byte_is_written() {
         "# keyboard = \"en-us\"",
         "keyboard = \"fr\"",
     );
-    let packed = File::open(release::fixtures_dir().join("cluster.iso.gz")).unwrap();
+    let packed = File::open(release::of_first_release("media/cluster.iso.gz")).unwrap();
     std::io::copy(
         &mut GzDecoder::new(packed),
         &mut File::create(bench.path().join("released.iso")).unwrap(),

@@ -110,7 +110,7 @@ fn the_site_option_takes_a_file_only_with_verify() {
 #[test]
 fn the_site_on_an_image_of_the_release_is_read() {
     let bench = TestBench::new();
-    let packed = File::open(release::fixtures_dir().join("cluster.iso.gz")).unwrap();
+    let packed = File::open(release::of_first_release("media/cluster.iso.gz")).unwrap();
     let mut image = File::create(bench.path().join("released.iso")).unwrap();
     std::io::copy(&mut GzDecoder::new(packed), &mut image).unwrap();
     let text = assert_success(&bench.run(&["inspect", "--site", "released.iso"]));

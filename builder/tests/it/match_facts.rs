@@ -497,7 +497,7 @@ fn the_forecast_is_available_as_json() {
 
 #[test]
 fn unusable_facts_are_refused_with_a_remedy() {
-    let older = release::printed_json("facts").to_string();
+    let older = release::read_json(&release::of_first_release("facts.json")).to_string();
     let good = || facts(&[disk("sda", 146 * GB)]);
     for (what, input, wanted) in [
         (
@@ -507,7 +507,7 @@ fn unusable_facts_are_refused_with_a_remedy() {
         ),
         (
             "an older release",
-            release::printed_json("facts").to_string(),
+            release::read_json(&release::of_first_release("facts.json")).to_string(),
             "copy the program cias-firstboot of this release to the machine",
         ),
         ("nothing", String::new(), "it is empty"),

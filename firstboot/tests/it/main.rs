@@ -47,6 +47,8 @@ mod preinstall_spans;
 mod reference;
 mod release;
 mod released;
+mod released_files;
+mod released_frames;
 mod script_names;
 mod second_attempt;
 mod serving;

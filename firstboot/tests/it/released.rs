@@ -1,13 +1,11 @@
-//! Today's program reads what nodes of the last release wrote and sent. See the fixtures' INDEX.
+//! Today's program reads what nodes of the first release wrote, and what those of the last one
+//! sent and printed. See the fixtures' INDEX.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::Path;
 use std::process::Command;
 
-use cias_election::founder::MachineId;
-use cias_election::founder::frame::{FrameBody, FrameCodec};
-use cias_election::founder::rank::{DiscoveryPhase, FounderProgress};
 use cias_host::needs_root;
 use cias_site::HardwareId;
 use cias_state::agent::{self, AgentStateFile};
@@ -20,19 +18,19 @@ use crate::support::node::Node;
 use crate::support::released;
 
 /// The servers of the fixtures: their ids in the ledger, and the MAC addresses these derive from.
-const FOUNDER: (&str, [&str; 2]) = (
+pub const FOUNDER: (&str, [&str; 2]) = (
     "06d8330fb58db47ee7bd9a1951848f45",
     ["52:54:00:00:01:01", "52:54:00:00:01:65"],
 );
-const NODE: (&str, [&str; 2]) = (
+pub const NODE: (&str, [&str; 2]) = (
     "d7ae8fdceaff755f4b98e57d20d091ea",
     ["52:54:00:00:01:02", "52:54:00:00:01:66"],
 );
 
-/// A node as the release left it.
+/// A node as the first release left it.
 pub fn node_from_release(name: &str) -> Node {
     let node = Node::new("fresh-node", "");
-    let dir = released::fixtures_dir();
+    let dir = released::of_first_release("");
     for path in fs::read_to_string(dir.join(format!("{name}.removed")))
         .unwrap()
         .lines()
@@ -40,7 +38,7 @@ pub fn node_from_release(name: &str) -> Node {
         fs::remove_file(node.path(path)).unwrap();
     }
 
-    copy_tree(&dir.join(name), &node.path(""));
+    copy_tree(&dir.join("clusters/test-kit").join(name), &node.path(""));
     // Git does not store these modes.
     for path in ["etc/cias/site.toml", "var/lib/cias/agent.json"] {
         fs::set_permissions(node.path(path), Permissions::from_mode(0o600)).unwrap();
@@ -164,7 +162,7 @@ fn the_ledger_of_the_release_keeps_each_servers_name_and_address() {
 #[test]
 fn a_server_that_the_release_installed_is_not_installed_again() {
     needs_root!();
-    let marker = released::fixtures_dir().join("installed/boot/cias-installed-f207957991d5a642");
+    let marker = released::of_first_release("installed/boot/cias-installed-f207957991d5a642");
     let mut machine = installer("");
     machine.add("eda", 4 * GIB, |file| put_table(file, PARTITION));
     prepare_boot_partition(&machine, "eda", |dir| {
@@ -174,73 +172,6 @@ fn a_server_that_the_release_installed_is_not_installed_again() {
         &machine,
         "the finished installation of the build f207957991d5a642 of the site \"DLLL-CIAS\"",
     );
-}
-
-#[test]
-fn frames_of_the_release_are_understood_and_sent_as_they_were() {
-    let codec = FrameCodec::new(&"5a".repeat(32)).unwrap();
-    let machine =
-        |(_, macs): (&str, [&str; 2])| MachineId::from_macs(&macs.map(str::to_owned)).unwrap();
-    let founder = machine(FOUNDER);
-    let node = machine(NODE);
-    assert_eq!(
-        [founder, node].map(|id| id.to_string()),
-        [FOUNDER.0, NODE.0]
-    );
-
-    for (kind, from) in [
-        ("hello", founder),
-        ("request", node),
-        ("offer", founder),
-        ("refusal", founder),
-        ("versions", founder),
-    ] {
-        let bytes = fs::read(released::fixtures_dir().join("frames").join(kind)).unwrap();
-        let frame = codec
-            .decode(&bytes)
-            .unwrap_or_else(|dropped| panic!("{kind}: {dropped:?}"));
-        assert_eq!(
-            codec.encode(&frame).unwrap(),
-            bytes,
-            "{kind}: a node of the release would not read it"
-        );
-        assert_eq!(frame.from, from, "{kind}");
-
-        match (kind, frame.body) {
-            ("hello", FrameBody::Hello(hello)) => {
-                let rank = hello.rank;
-                assert_eq!(
-                    (rank.id, rank.phase, rank.progress),
-                    (founder, DiscoveryPhase::Serving, FounderProgress::Founded)
-                );
-            }
-            ("request", FrameBody::Request(request)) => {
-                assert_eq!(request.hardware.macs, NODE.1);
-                assert_eq!(
-                    (request.hardware.serial.as_deref(), request.held_address),
-                    (Some("LAB-2"), None)
-                );
-            }
-            ("offer", FrameBody::Offer(offer)) => {
-                assert_eq!((offer.to, offer.name.as_str()), (node, "pve-rack-a-1-1"));
-                assert_eq!(
-                    [offer.address, offer.master].map(|ip| ip.to_string()),
-                    ["10.254.1.1", "10.254.0.1"]
-                );
-                assert_eq!(offer.host_key, "ssh-rsa AAAA");
-            }
-            ("refusal", FrameBody::Refusal(refusal)) => {
-                assert_eq!((refusal.to, refusal.is_final), (node, false));
-                assert!(
-                    refusal.reason.contains("has no quorum"),
-                    "{}",
-                    refusal.reason
-                );
-            }
-            ("versions", FrameBody::Versions(highest)) => assert_eq!(highest, 1),
-            (kind, body) => panic!("{kind} is read as {body:?}"),
-        }
-    }
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Files and output of the last release, in `tests/fixtures/released`. Its INDEX describes them.
+//! Files and output of the releases, in `tests/fixtures/released`. Its INDEX describes them.
 #![allow(clippy::unwrap_used, reason = "a test without its fixture must stop")]
 #![allow(dead_code, reason = "each test program uses its part")]
 
@@ -11,20 +11,40 @@ pub fn fixtures_dir() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../firstboot/tests/fixtures/released")
 }
 
-/// What a command of the release printed as JSON.
-pub fn printed_json(name: &str) -> Value {
-    let path = fixtures_dir().join("said").join(format!("{name}.json"));
+/// The directory of each release, the oldest first.
+pub fn directories() -> Vec<PathBuf> {
+    let list = include_str!("../../../ci/releases").lines();
+    let mut versions: Vec<&str> = list
+        .filter(|line| !line.starts_with('#'))
+        .filter_map(|line| line.split(' ').next())
+        .collect();
+    versions.dedup();
+    Vec::from_iter(versions.iter().map(|version| fixtures_dir().join(version)))
+}
+
+/// A file of the first release, by its path below that release's directory.
+pub fn of_first_release(path: &str) -> PathBuf {
+    fixtures_dir().join("0.1.0").join(path)
+}
+
+pub fn read_json(path: &Path) -> Value {
     let text =
-        fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
+        fs::read_to_string(path).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
     serde_json::from_str(&text).unwrap()
 }
 
 /// Asserts that today's JSON has each field of the release's, with the same type. It may have more.
+/// Under `ci/record-release`, today's JSON becomes the release's.
 #[track_caller]
 pub fn has_all_fields(name: &str, today: &str) {
+    let path = fixtures_dir().join("said").join(format!("{name}.json"));
+    if std::env::var_os("CIAS_RECORD_RELEASE").is_some() {
+        fs::write(&path, today).unwrap();
+    }
+
     let mut lost = Vec::new();
     compare(
-        &printed_json(name),
+        &read_json(&path),
         &serde_json::from_str(today).unwrap(),
         "",
         &mut lost,
@@ -53,6 +73,29 @@ fn compare(released: &Value, today: &Value, at: &str, lost: &mut Vec<String>) {
         }
         _ if std::mem::discriminant(released) == std::mem::discriminant(today) => {}
         _ => lost.push(format!("{at} was {released} and is {today}")),
+    }
+}
+
+/// Describes each value of `released` that differs in `today`. New keys are allowed.
+pub fn changed(released: &Value, today: &Value, at: &str) -> Vec<String> {
+    match (released, today) {
+        (Value::Object(old), Value::Object(new)) => old
+            .iter()
+            .flat_map(|(key, old)| {
+                changed(
+                    old,
+                    new.get(key).unwrap_or_default(),
+                    &format!("{at}/{key}"),
+                )
+            })
+            .collect(),
+        (Value::Array(old), Value::Array(new)) if old.len() == new.len() => old
+            .iter()
+            .zip(new)
+            .flat_map(|(old, new)| changed(old, new, &format!("{at}/*")))
+            .collect(),
+        _ if released == today => Vec::new(),
+        _ => vec![format!("{at} was {released} and is {today}")],
     }
 }
 

@@ -121,7 +121,7 @@ fn every_documented_command_option_and_exit_code_is_as_it_was() {
         lost_ones.extend(found.map(|found| format!("{}: {found}", fields[0])));
     }
     assert!(lost_ones.is_empty(), "{lost_ones:#?}");
-    assert!(text.lines().count() > 160, "the list is not whole");
+    assert!(text.lines().count() > 700, "the list is not whole");
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Today's builder reads the site files, packages and ISO of the last release.
+//! Today's builder reads the site files, packages and ISOs of all releases.
 
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::PermissionsExt;
@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use crate::bench::read;
 use crate::mirror_bench::{MirrorBench, assert_success};
-use crate::release;
+use crate::release::{self, changed, read_json};
 
 fn builder(dir: &Path, args: &[&str]) -> Output {
     Command::new(env!("CARGO_BIN_EXE_cias-builder"))
@@ -22,10 +22,10 @@ fn builder(dir: &Path, args: &[&str]) -> Output {
         .unwrap()
 }
 
-/// Copies the release's site files to a new directory, with mode 0600.
-fn sites() -> tempfile::TempDir {
+/// Copies a release's site files and ISO to a new directory, with mode 0600.
+fn copy_media(release: &Path) -> tempfile::TempDir {
     let dir = tempfile::tempdir().unwrap();
-    for file in fs::read_dir(release::fixtures_dir().join("site"))
+    for file in fs::read_dir(release.join("media"))
         .unwrap()
         .map(Result::unwrap)
     {
@@ -36,51 +36,33 @@ fn sites() -> tempfile::TempDir {
     dir
 }
 
-/// Describes each value of `released` that differs in `today`. New keys are allowed.
-fn changed(released: &Value, today: &Value, at: &str) -> Vec<String> {
-    match (released, today) {
-        (Value::Object(old), Value::Object(new)) => old
-            .iter()
-            .flat_map(|(key, old)| {
-                changed(
-                    old,
-                    new.get(key).unwrap_or_default(),
-                    &format!("{at}/{key}"),
-                )
-            })
-            .collect(),
-        (Value::Array(old), Value::Array(new)) if old.len() == new.len() => old
-            .iter()
-            .zip(new)
-            .flat_map(|(old, new)| changed(old, new, &format!("{at}/*")))
-            .collect(),
-        _ if released == today => Vec::new(),
-        _ => vec![format!("{at} was {released} and is {today}")],
-    }
-}
-
 #[test]
-fn site_files_of_the_release_mean_what_they_meant() {
-    let dir = sites();
-    for name in ["site", "every-key", "founder-by-mac"] {
+fn site_files_of_each_release_mean_what_they_meant() {
+    let first = release::of_first_release("");
+    let written_by_hand = [(first.clone(), "every-key"), (first, "founder-by-mac")];
+    let written_by_init = release::directories().into_iter().map(|dir| (dir, "site"));
+
+    for (release, name) in written_by_init.chain(written_by_hand) {
+        let dir = copy_media(&release);
         let json = assert_success(&builder(
             dir.path(),
             &["check", "--json", &format!("{name}.toml")],
         ));
-        let released = release::printed_json(&format!("check-{name}"));
+        let released = read_json(&dir.path().join(format!("check-{name}.json")));
         let today = serde_json::from_str(&json).unwrap();
         assert!(
             released["site"]["network"]["vip"].is_string()
                 && released["plan"]["pool"]["nodes"].is_u64()
         );
-        assert_eq!(changed(&released, &today, ""), [""; 0], "{name}");
+        let at = format!("{}: {name}", release.display());
+        assert_eq!(changed(&released, &today, ""), [""; 0], "{at}");
     }
 }
 
 #[test]
 fn the_lock_of_the_release_still_belongs_to_its_packages_file_and_is_fetched() {
     let dir = tempfile::tempdir().unwrap();
-    let own = release::fixtures_dir().join("packages");
+    let own = release::of_first_release("packages");
     for name in ["packages.toml", "packages.lock", "mirror.asc"] {
         fs::copy(own.join(name), dir.path().join(name)).unwrap();
     }
@@ -108,13 +90,13 @@ fn the_lock_of_the_release_still_belongs_to_its_packages_file_and_is_fetched() {
         [
             10,
             0,
-            release::printed_json("packages-fetch")["bytes"]
+            read_json(&own.join("packages-fetch.json"))["bytes"]
                 .as_u64()
                 .unwrap()
         ]
     );
 
-    for package in release::printed_json("packages-resolve")["packages"]
+    for package in read_json(&own.join("packages-resolve.json"))["packages"]
         .as_array()
         .unwrap()
     {
@@ -132,10 +114,18 @@ fn the_lock_of_the_release_still_belongs_to_its_packages_file_and_is_fetched() {
 }
 
 #[test]
-fn an_iso_of_the_release_verifies_and_its_site_is_read() {
-    let dir = sites();
+fn an_iso_of_each_release_verifies_and_its_site_is_read() {
+    for release in release::directories() {
+        println!("{}", release.display());
+        check_iso(&release);
+    }
+}
+
+fn check_iso(release: &Path) {
+    let dir = copy_media(release);
+    let printed_json = |name: &str| read_json(&dir.path().join(format!("{name}.json")));
     let path = dir.path().join("cluster.iso");
-    let packed = File::open(release::fixtures_dir().join("cluster.iso.gz")).unwrap();
+    let packed = File::open(dir.path().join("cluster.iso.gz")).unwrap();
     std::io::copy(
         &mut GzDecoder::new(packed),
         &mut File::create(&path).unwrap(),
@@ -153,13 +143,13 @@ fn an_iso_of_the_release_verifies_and_its_site_is_read() {
         serde_json::from_str(&assert_success(&builder(dir.path(), &verify))).unwrap();
 
     assert_eq!(
-        changed(&release::printed_json("inspect-verify"), &printed, ""),
+        changed(&printed_json("inspect-verify"), &printed, ""),
         [""; 0]
     );
 
     let output = builder(dir.path(), &["inspect", "--json", "cluster.iso"]);
     let (released, printed): (_, Value) = (
-        release::printed_json("inspect"),
+        printed_json("inspect"),
         serde_json::from_slice(&output.stdout).unwrap(),
     );
 
@@ -167,14 +157,14 @@ fn an_iso_of_the_release_verifies_and_its_site_is_read() {
         assert_eq!(printed[key], released[key], "{key}");
     }
 
-    // The release did not check for missing packages, and its stand-in ISO lacks one.
+    // Release 0.1.0 did not check for missing packages, and its stand-in ISO lacks one.
     let probes = printed["probes"].as_array().unwrap().iter();
     let fatal: Vec<_> = probes.filter(|probe| probe["level"] == "fatal").collect();
     assert!(
-        fatal.len() == 1
-            && fatal[0]["found"]
-                .to_string()
-                .contains("cias-firstboot needs vzctl;"),
+        fatal.len() == usize::from(release.ends_with("0.1.0"))
+            && fatal
+                .iter()
+                .all(|probe| probe["found"].to_string().contains("needs vzctl;")),
         "{fatal:?}"
     );
 
@@ -182,7 +172,7 @@ fn an_iso_of_the_release_verifies_and_its_site_is_read() {
     let payload = region::decode(&read(&image, region::REGION_PATH)).unwrap();
     assert_eq!(
         payload.build_id,
-        release::printed_json("build")["build_id"].as_str().unwrap()
+        printed_json("build")["build_id"].as_str().unwrap()
     );
     assert_eq!(
         payload.site_toml,

@@ -1,4 +1,5 @@
-//! Compatibility with the last release's files and command lines. See the fixtures' INDEX.
+//! Compatibility with the releases' files and command lines. See the fixtures' INDEX.
 
 mod commands;
 mod files;
+mod recording;
