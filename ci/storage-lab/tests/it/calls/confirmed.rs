@@ -3,10 +3,10 @@
 use std::slice;
 
 use anyhow::Result;
-use storage_lab::Daemon::{Chunkserver, Master};
+use storage_lab::Daemon::Chunkserver;
 use storage_lab::{Node, wait_until};
 
-use super::{CALLER, Caller, MASTER, PATTERN, STORAGE};
+use super::{CALLER, Caller, PATTERN, STORAGE};
 use super::{bytes_at, cut_power_of_the_site, ensure_waiting, start, take_over};
 use crate::copies::shell;
 use crate::space::leave_no_space_for_chunks;
@@ -213,11 +213,13 @@ fn each_confirmed_change_survives_a_takeover_and_a_power_cut() -> Result<()> {
         callers.push(Caller::xfs_io(node, name, "")?);
     }
 
-    cluster.node(MASTER).pause(Master)?;
+    cluster.node(STORAGE).pause(Chunkserver)?;
     for (caller, (_, commands, _)) in callers.iter_mut().zip(CHANGES) {
         caller.begin(commands)?;
     }
+    ensure_waiting(&callers)?;
     take_over(&cluster)?;
+    cluster.node(STORAGE).resume(Chunkserver)?;
     for (script, _) in OTHER_CHANGES {
         shell(node, script)?;
     }
@@ -233,6 +235,38 @@ fn each_confirmed_change_survives_a_takeover_and_a_power_cut() -> Result<()> {
     for (_, check) in OTHER_CHANGES {
         shell(reader, check)?;
     }
+    Ok(())
+}
+
+#[test]
+fn a_reader_sees_what_a_dead_node_has_flushed_since_a_takeover() -> Result<()> {
+    let Some(cluster) = start()? else {
+        return Ok(());
+    };
+    let (node, reader) = (cluster.node(CALLER), cluster.node(STORAGE));
+    shell(node, "printf old >file; truncate -s 1M disk")?;
+    let mut vm = Caller::qemu(reader, "disk", "none", "io_uring")?;
+    vm.call("read -P 0 0 4k")?;
+    assert_eq!(shell(reader, "ls; cat file")?, "disk\nfile\nold");
+
+    // The reader's node gets none of the Master's notices.
+    take_over(&cluster)?;
+    let rules = "add table deaf; add chain deaf in { type filter hook input priority 0; }
+        add rule deaf in tcp sport 9421 drop";
+    reader.run("nft", &[&rules])?;
+    shell(
+        node,
+        "printf newer >file; xfs_io -s -c 'pwrite -S 0x61 0 4k' disk; : >name",
+    )?;
+    cluster.cut_power(&[CALLER])?;
+    take_over(&cluster)?;
+    reader.run("nft", &[&"delete table deaf"])?;
+
+    vm.call("read -P 0x61 0 4k")?;
+    wait_until("the new name and length", || {
+        shell(reader, "ls; stat -c %s file").is_ok_and(|said| said == "disk\nfile\nname\n5\n")
+    })?;
+    assert_eq!(shell(reader, "cat file")?, "newer");
     Ok(())
 }
 

@@ -1,11 +1,11 @@
 //! The waiting writes of a killed process never land, and those of a living one always do.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use std::{fs, slice};
 
 use anyhow::Result;
 use nix::sys::signal::Signal;
-use storage_lab::Daemon::{Chunkserver, Mount};
+use storage_lab::Daemon::{Master, Mount};
 use storage_lab::{Node, wait_until};
 
 use super::{CALLER, Caller, PATTERN, STORAGE, bytes_at, ensure_waiting, start, take_over};
@@ -20,6 +20,15 @@ fn stop_like_proxmox(vm: &Caller, signal: Signal) -> Result<()> {
     vm.signal(signal)?;
     std::thread::sleep(Duration::from_secs(1));
     Ok(())
+}
+
+/// Drops the large packets to chunkservers at this hook of the node, until the table `loss` is deleted.
+fn lose_data_for_chunkservers(node: &Node, hook: &str) -> Result<()> {
+    let rules = format!(
+        "add table loss; add chain loss data {{ type filter hook {hook} priority 0; }}
+        add rule loss data tcp dport 9422 meta length > 500 drop"
+    );
+    node.run("nft", &[&rules]).map(drop)
 }
 
 fn default_vm(node: &Node, name: &str) -> Result<Caller> {
@@ -86,7 +95,7 @@ fn a_killed_vm_does_not_write_after_its_node_was_cut_off() -> Result<()> {
     node.cut_link()?;
     for (_, vm, signal) in &mut stopped {
         vm.call("write -P 0x61 0 4k")?;
-        vm.signal(*signal)?;
+        stop_like_proxmox(vm, *signal)?;
     }
     take_over(&cluster)?;
     for (name, _, _) in &stopped {
@@ -99,6 +108,61 @@ fn a_killed_vm_does_not_write_after_its_node_was_cut_off() -> Result<()> {
         assert_eq!(bytes_at(other, name, 0, 4)?, b"new\0", "{name}");
     }
     Ok(())
+}
+
+#[test]
+fn a_successor_reads_only_after_the_last_chain_of_a_killed_vm() -> Result<()> {
+    const READ: &str = "dd iflag=direct bs=4k count=1 status=none <>disk | head -c 3";
+
+    let Some(cluster) = start()? else {
+        return Ok(());
+    };
+    let (node, other) = (cluster.node(CALLER), cluster.node(STORAGE));
+    // The other node's mount now knows where the chunk is.
+    let old = write("disk", "old");
+    shell(other, &format!("truncate -s 1M disk; {old}; {READ}"))?;
+    let mut vm = default_vm(node, "disk")?;
+
+    // The chain gets its lock and its connection, but its data are lost for a while.
+    lose_data_for_chunkservers(node, "output")?;
+    vm.call("write -P 0x61 0 4k")?;
+    stop_like_proxmox(&vm, Signal::SIGKILL)?;
+
+    let first_read = std::thread::scope(|scope| {
+        let successor = scope.spawn(|| shell(other, READ));
+        let start = Instant::now();
+        wait_until("the successor's read", || {
+            successor.is_finished() || start.elapsed() > Duration::from_millis(300)
+        })?;
+        node.run("nft", &[&"delete table loss"])?;
+        successor.join().expect("the successor does not panic")
+    })?;
+    vm.wait_for_exit()?;
+    assert_eq!(shell(other, READ)?, first_read);
+    Ok(())
+}
+
+#[test]
+fn a_migrations_target_does_not_wait_for_a_source_that_never_flushes() -> Result<()> {
+    let Some(cluster) = start()? else {
+        return Ok(());
+    };
+    let (node, other) = (cluster.node(CALLER), cluster.node(STORAGE));
+    shell(node, "truncate -s 1M disk")?;
+    let mut source = default_vm(node, "disk")?;
+    source.call("write 0 4k")?;
+
+    // A chain whose writes keep coming would hold its lock for a minute.
+    let start = Instant::now();
+    std::thread::scope(|scope| {
+        let target = scope.spawn(|| default_vm(other, "disk")?.call("read 0 4k"));
+        while !target.is_finished() {
+            source.call("write 0 4k")?;
+        }
+        target.join().expect("the target does not panic")
+    })?;
+    assert!(start.elapsed() < Duration::from_secs(40));
+    source.call("flush")
 }
 
 #[test]
@@ -134,30 +198,45 @@ fn a_killed_process_neither_discards_nor_truncates_later() -> Result<()> {
     Ok(())
 }
 
+/// How many chunks on these nodes begin with `bytes`.
+fn copies_with(nodes: &[&Node], bytes: &[u8]) -> usize {
+    let files = nodes.iter().flat_map(|node| node.chunk_files());
+    let chunks = files.flat_map(fs::read);
+    chunks
+        .filter(|chunk| {
+            chunk
+                .get(HEADER_BYTES..)
+                .is_some_and(|data| data.starts_with(bytes))
+        })
+        .count()
+}
+
 #[test]
 fn a_dropped_write_leaves_equal_copies() -> Result<()> {
     let Some(cluster) = crate::copies::start(2)? else {
         return Ok(());
     };
-    let (node, stalled) = (cluster.node(1), cluster.node(2));
+    let (node, second) = (cluster.node(1), cluster.node(2));
     shell(
         node,
         &format!("truncate -s 1M disk; {}", write("disk", "old")),
     )?;
     let mut vm = default_vm(node, "disk")?;
 
-    // A chain begins at the writer's own chunkserver.
-    stalled.pause(Chunkserver)?;
+    // A chain begins at the writer's own chunkserver, so only that gets the data.
+    lose_data_for_chunkservers(second, "input")?;
     vm.call("write -P 0x61 0 4k")?;
+    wait_until("the first copy", || copies_with(&[node], b"aaa") == 1)?;
     vm.signal(Signal::SIGKILL)?;
-    wait_until("the end of the chain", || node.log(Mount).contains(DROPPED))?;
-    stalled.resume(Chunkserver)?;
+    wait_until("the end of the write", || node.log(Mount).contains(DROPPED))?;
+    second.run("nft", &[&"delete table loss"])?;
 
     let read = bytes_at(cluster.node(0), "disk", 0, 3)?;
-    node.check_copies(&node.mount().join("disk"))?;
-    for copy in [node, stalled].into_iter().flat_map(Node::chunk_files) {
-        assert_eq!(fs::read(copy)?[HEADER_BYTES..][..3], read);
-    }
+    // A copy that differed is replaced in the background.
+    wait_until("two equal copies", || {
+        copies_with(&[node, second], &read) == 2
+    })?;
+    assert!(cluster.node(0).log(Master).contains("copies differ"));
     Ok(())
 }
 
