@@ -91,7 +91,11 @@ impl InstalledNode {
 
     /// The program, dpkg's record of it, and the daemons that sysvinit runs.
     fn state(&self) -> (String, Vec<u8>, Vec<String>) {
-        let mut inittab = Vec::from_iter(self.read("etc/inittab").lines().map(str::to_owned));
+        let mut inittab: Vec<String> = self
+            .read("etc/inittab")
+            .lines()
+            .map(str::to_owned)
+            .collect();
         inittab.sort();
         let record = self.dpkg(&["--status", "cias-firstboot"]).stdout;
         (self.read("usr/sbin/cias-firstboot"), record, inittab)

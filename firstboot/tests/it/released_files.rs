@@ -104,7 +104,9 @@ fn files_below(path: &Path) -> Vec<PathBuf> {
         return vec![path.to_owned()];
     }
     let entries = fs::read_dir(path).unwrap();
-    Vec::from_iter(entries.flat_map(|entry| files_below(&entry.unwrap().path())))
+    entries
+        .flat_map(|entry| files_below(&entry.unwrap().path()))
+        .collect()
 }
 
 fn require_all_values(stored: &Value, today: impl Serialize) -> Result<()> {
@@ -146,7 +148,7 @@ fn check_ledger(text: &str) -> Result<()> {
     let mut ledger = Ledger::default();
     ledger.load_file("the ledger", text)?;
     let stored: Result<Value, _> = text.lines().map(serde_json::from_str::<Value>).collect();
-    require_all_values(&stored?, Vec::from_iter(ledger.entries()))
+    require_all_values(&stored?, ledger.entries().collect::<Vec<_>>())
 }
 
 /// Each line is a checksum and `[COUNT, STATE]`. The higher count is the newer state.

@@ -19,7 +19,10 @@ pub fn directories() -> Vec<PathBuf> {
         .filter_map(|line| line.split(' ').next())
         .collect();
     versions.dedup();
-    Vec::from_iter(versions.iter().map(|version| fixtures_dir().join(version)))
+    versions
+        .iter()
+        .map(|version| fixtures_dir().join(version))
+        .collect()
 }
 
 /// A file of the first release, by its path below that release's directory.

@@ -34,7 +34,8 @@ fn record_the_media() {
             "inspect --verify --json --site site.toml out.iso",
         ),
     ] {
-        let printed = assert_success(&bench.run(&Vec::from_iter(line.split(' '))));
+        let args: Vec<&str> = line.split(' ').collect();
+        let printed = assert_success(&bench.run(&args));
         fs::write(media.join(format!("{name}.json")), printed).unwrap();
     }
 
