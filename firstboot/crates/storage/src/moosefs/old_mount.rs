@@ -129,8 +129,8 @@ pub fn warning(root: &Sysroot) -> Option<String> {
         users.push("whatever keeps it busy".to_owned());
         "reboot this node"
     } else {
-        "it is mounted again by itself once nothing uses it, so run `cias maintenance on` here, \
-         shut those down for a minute, or reboot this node"
+        "it is mounted again by itself once nothing uses it, so run `cias maintenance on` here, or \
+         shut those down and run `cias run`, or reboot this node"
     };
     let risk = if mounted_version(root) == FAULTY_VERSION {
         format!("; until then, {LOSS_RISK}")

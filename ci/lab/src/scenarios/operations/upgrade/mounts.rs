@@ -31,7 +31,7 @@ pub(super) fn follow_advice_of_lone_node(rack: &Rack) -> Result<()> {
     server.run_expecting(HAS_NEW_MOUNT, 1, &["deleted"])?;
 
     server.run(&format!("qm shutdown {id}"))?;
-    rack.wait_on(0, HAS_NEW_MOUNT)?;
+    rack.wait_on(0, &format!("cias run && {HAS_NEW_MOUNT}"))?;
     rack.run_and_show(0, UPGRADE_MOOSEFS, &["has the new mount"])?;
     server.run(&format!("qm start {id}"))?;
     rack.wait_for_guest_writes(0, id)?;
