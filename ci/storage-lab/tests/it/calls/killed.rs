@@ -10,6 +10,7 @@ use storage_lab::{Node, wait_until};
 
 use super::{CALLER, Caller, PATTERN, STORAGE, bytes_at, ensure_waiting, start, take_over};
 use crate::copies::{HEADER_BYTES, shell, write};
+use crate::master::lock_chunk;
 use crate::space::leave_no_space_for_chunks;
 
 const PAGE: usize = 4096;
@@ -163,6 +164,20 @@ fn a_migrations_target_does_not_wait_for_a_source_that_never_flushes() -> Result
     })?;
     assert!(start.elapsed() < Duration::from_secs(40));
     source.call("flush")
+}
+
+#[test]
+fn a_migrations_target_does_not_wait_for_a_mount_that_cannot_end_its_chain() -> Result<()> {
+    let Some(cluster) = crate::copies::start(1)? else {
+        return Ok(());
+    };
+    let node = cluster.node(1);
+    shell(node, &write("disk", "old"))?;
+    // This client stands for a stock mount. Its lock lasts for two minutes.
+    let _source = lock_chunk(&cluster, "disk")?;
+
+    assert_eq!(shell(node, "dd iflag=direct status=none <>disk")?, "old");
+    Ok(())
 }
 
 #[test]
