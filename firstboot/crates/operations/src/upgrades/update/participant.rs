@@ -132,7 +132,9 @@ pub(super) fn require_safe(
     accepts_pending: bool,
 ) -> Result<()> {
     let known = &record.known_problems;
-    // No node goes down for a new mount, so that makes no earlier problem worse.
+    // No node goes down for a new mount, so that makes no earlier problem worse, and needs no reserve.
+    // The reserve stays pending for as long as the administrator has a node in maintenance.
+    let accepts_pending = accepts_pending || record.replaces_mounts;
     let is_excused = |it: &Problem| record.replaces_mounts && known.contains(&it.id);
     let is_obstacle =
         |it: &&Problem| !is_excused(it) && safety::is_obstacle(it, known, accepts_pending);
@@ -217,4 +219,30 @@ fn require_majorities_without_this_node(local_node: &LocalNode) -> Result<()> {
         )));
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use cias_status_page::promises::PromiseState::{Failed, Pending};
+
+    use super::*;
+
+    #[test]
+    fn only_a_new_fault_holds_up_the_new_mounts() {
+        for (state, id, wanted) in [
+            (Pending, "votes", true),
+            (Failed, "chunks", true),
+            (Failed, "write@a", false),
+        ] {
+            let is_safe = |replaces_mounts| {
+                let record = UpdateRecord {
+                    known_problems: ["chunks".to_owned()].into(),
+                    replaces_mounts,
+                    ..UpdateRecord::default()
+                };
+                require_safe(&[Problem::new(state, id, "")], &record, false).is_ok()
+            };
+            assert_eq!((is_safe(true), is_safe(false)), (wanted, false), "{id}");
+        }
+    }
 }
