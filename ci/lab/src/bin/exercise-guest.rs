@@ -12,13 +12,12 @@
 //! | request | does | answers |
 //! |---|---|---|
 //! | `TAG flush GUEST NUMBER` | writes that block, and flushes the disk | `NUMBER` |
-//! | `TAG force GUEST NUMBER` | writes it with `O_DSYNC`, which a SCSI disk gets as FUA | `NUMBER` |
+//! | `TAG force GUEST NUMBER` | writes it with FUA in a VM, and otherwise with `O_DSYNC` | `NUMBER` |
 //! | `TAG count GUEST 0` | reads the disk | the number of the first block that is wrong |
 
 use std::fs::{self, File};
-use std::io::{self, BufRead};
+use std::io::{self, BufRead, Read, Write};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
-use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
@@ -31,13 +30,18 @@ const BLOCK_BYTES: usize = 4096;
 
 const READ_BYTES: usize = 256 * BLOCK_BYTES;
 
+const SECTOR_BYTES: usize = 512;
+
 const VM_DISK: &str = "/dev/sda";
+
+/// Takes SCSI commands for [`VM_DISK`].
+const VM_SCSI_DEVICE: &str = "/dev/sg0";
 
 fn main() -> Result<()> {
     let args: Vec<String> = std::env::args().skip(1).collect();
     match args.iter().map(String::as_str).collect::<Vec<_>>()[..] {
         ["vm"] => run_vm(),
-        ["serve", file] => serve(file),
+        ["serve", file] => serve(&Disk::of_file(file)?),
         [] => wait_for_shutdown(),
         _ => bail!("usage: exercise-guest [vm | serve FILE]"),
     }
@@ -53,10 +57,10 @@ fn run_vm() -> Result<()> {
     }
 
     // The kernel scans the controller in the background, and there is no udev to announce the disk.
-    while File::open(VM_DISK).is_err() {
+    while File::open(VM_DISK).is_err() || File::open(VM_SCSI_DEVICE).is_err() {
         std::thread::sleep(Duration::from_millis(100));
     }
-    serve(VM_DISK)
+    serve(&Disk::of_vm()?)
 }
 
 /// LXC asks an init that is not systemd to shut down with `SIGPWR`.
@@ -67,9 +71,7 @@ fn wait_for_shutdown() -> Result<()> {
     Ok(())
 }
 
-fn serve(path: &str) -> Result<()> {
-    let disk = Disk::open(Path::new(path)).with_context(|| format!("opening {path}"))?;
-
+fn serve(disk: &Disk) -> Result<()> {
     for line in io::stdin().lock().split(b'\n') {
         // A serial port drops input during a boot. The asker repeats a request that gets no answer.
         let line = String::from_utf8_lossy(&line?).into_owned();
@@ -82,7 +84,7 @@ fn serve(path: &str) -> Result<()> {
 
         let result = match verb {
             "flush" => disk.write_and_flush(guest, number).map(|()| number),
-            "force" => write_block(&disk.forced, guest, number).map(|()| number),
+            "force" => disk.force(guest, number).map(|()| number),
             "count" => disk.count_intact_blocks(guest),
             _ => continue,
         };
@@ -94,23 +96,48 @@ fn serve(path: &str) -> Result<()> {
     Ok(())
 }
 
-/// Both files bypass the guest's cache, so that a read shows what the storage has.
 struct Disk {
+    /// Bypasses the guest's cache, so that a read shows what the storage has.
     plain: File,
-    forced: File,
+    forced: ForcedWrites,
+}
+
+enum ForcedWrites {
+    /// A file that is open with `O_DSYNC`.
+    Synchronous(File),
+    /// Linux follows each `O_DSYNC` write to a whole disk with a flush, which would hide a storage that
+    /// ignores FUA. A file system on that disk sends FUA alone, and so does a command to this device.
+    Scsi(File),
+}
+
+fn open(path: &str, flags: OFlag) -> Result<File> {
+    let mut options = File::options();
+    options.read(true).write(true).custom_flags(flags.bits());
+    options
+        .open(path)
+        .with_context(|| format!("opening {path}"))
 }
 
 impl Disk {
-    fn open(path: &Path) -> io::Result<Self> {
-        let open = |flags: OFlag| {
-            let mut options = File::options();
-            options.read(true).write(true).custom_flags(flags.bits());
-            options.open(path)
-        };
+    fn of_file(path: &str) -> Result<Self> {
         Ok(Self {
-            plain: open(OFlag::O_DIRECT)?,
-            forced: open(OFlag::O_DIRECT | OFlag::O_DSYNC)?,
+            plain: open(path, OFlag::O_DIRECT)?,
+            forced: ForcedWrites::Synchronous(open(path, OFlag::O_DIRECT | OFlag::O_DSYNC)?),
         })
+    }
+
+    fn of_vm() -> Result<Self> {
+        Ok(Self {
+            plain: open(VM_DISK, OFlag::O_DIRECT)?,
+            forced: ForcedWrites::Scsi(open(VM_SCSI_DEVICE, OFlag::empty())?),
+        })
+    }
+
+    fn force(&self, guest: u32, number: usize) -> io::Result<()> {
+        match &self.forced {
+            ForcedWrites::Synchronous(file) => write_block(file, guest, number),
+            ForcedWrites::Scsi(device) => write_block_with_fua(device, guest, number),
+        }
     }
 
     fn write_and_flush(&self, guest: u32, number: usize) -> io::Result<()> {
@@ -143,6 +170,42 @@ fn write_block(file: &File, guest: u32, number: usize) -> io::Result<()> {
     let buffer = aligned_buffer(&mut memory, BLOCK_BYTES);
     buffer.copy_from_slice(block_text(guest, number).as_bytes());
     file.write_all_at(buffer, offset_of(number))
+}
+
+/// Uses `struct sg_header` of Linux's `scsi/sg.h`, which has the data behind it and needs no pointers.
+fn write_block_with_fua(mut device: &File, guest: u32, number: usize) -> io::Result<()> {
+    const HEADER_BYTES: u8 = 36;
+    const REPLY_LENGTH_AT: usize = 4;
+    /// The fields from `result` to `driver_status`, which are zero after a success.
+    const STATUS_FIELDS: std::ops::Range<usize> = 12..19;
+    const WRITE_10: u8 = 0x2a;
+    const FORCE_UNIT_ACCESS: u8 = 0x08;
+
+    let sectors = BLOCK_BYTES / SECTOR_BYTES;
+    let first_sector = u32::try_from(number * sectors).map_err(io::Error::other)?;
+    let sector_count = u16::try_from(sectors).map_err(io::Error::other)?;
+
+    let mut header = [0; HEADER_BYTES as usize];
+    header[REPLY_LENGTH_AT] = HEADER_BYTES;
+    let request = [
+        &header[..],
+        &[WRITE_10, FORCE_UNIT_ACCESS],
+        &first_sector.to_be_bytes(),
+        &[0],
+        &sector_count.to_be_bytes(),
+        &[0],
+        block_text(guest, number).as_bytes(),
+    ]
+    .concat();
+    device.write_all(&request)?;
+
+    device.read_exact(&mut header)?;
+    if header[STATUS_FIELDS].iter().any(|byte| *byte != 0) {
+        return Err(io::Error::other(format!(
+            "the disk has answered {header:02x?}"
+        )));
+    }
+    Ok(())
 }
 
 /// Lines of text, so that `strings` shows what an image holds.

@@ -12,7 +12,7 @@ cp -L "$insmod" "$tree/insmod"
 ldd "$insmod" | grep -o '/[^ ]*' | xargs cp --parents -L -t "$tree"
 
 # A driver that is built into the kernel has no line with insmod.
-modprobe --dirname "$1" --set-version "${kernel##*/vmlinuz-}" --show-depends --all virtio_pci virtio_scsi sd_mod |
+modprobe --dirname "$1" --set-version "${kernel##*/vmlinuz-}" --show-depends --all virtio_pci virtio_scsi sd_mod sg |
     awk '$1 == "insmod" && !seen[$2]++ { print $2 }' |
     while read -r module; do
         name=$(basename "${module%.ko*}").ko

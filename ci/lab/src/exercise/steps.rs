@@ -413,7 +413,7 @@ fn kill_restore(node: &Node, archive: &str) -> Result<()> {
     let is_active = format!("systemctl is-active --quiet {unit}");
     let printed = node.run(&format!(
         "while {is_active} && ! grep -qs '^map ' {log}; do sleep 0.2; done; \
-         systemctl kill --signal KILL {unit} && echo 'was killed'; \
+         {is_active} && echo 'was killed'; systemctl kill --signal KILL {unit}; \
          while {is_active}; do sleep 0.2; done; cat {log}; rm {log}"
     ))?;
 
