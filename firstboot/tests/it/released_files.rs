@@ -277,7 +277,7 @@ fn a_lost_value_and_a_file_without_a_reader_are_noticed() {
         ("nics.json", r#"{"nics": [], "speed": 1}"#, "/speed was 1"),
         ("nics.json", r#"{"nics": 1}"#, "invalid type"),
         ("held", "{}", "JSON needs a type"),
-        ("trip.json", "{}", "no reader"),
+        ("rebuild.json", "{}", "no reader"),
         ("unheard-of", "", "does not know this path"),
     ] {
         let recording = cias_host::testing::Tree::from_text(&format!(
