@@ -81,12 +81,14 @@ pub(super) fn run(rack: &mut Rack) -> Result<()> {
 fn unpack_kernel(rack: &Rack) -> Result<()> {
     let server = &rack.servers[0];
     let directory = server.path(KERNEL_ROOT).context("the server is off")?;
-    let script = "mkdir \"$2\" && cd \"$2\" && ln -s usr/lib lib && \
-                  osirrox -indev \"$1\" -cpx '/proxmox/packages/proxmox-kernel-*' . -- && \
-                  dpkg-deb --extract ./*.deb . && rm ./*.deb";
+    // xorriso resolves paths by itself, and so cannot write through `/proc` into a server.
+    let scratch = tempfile::tempdir()?;
+    let script = "osirrox -indev \"$1\" -cpx '/proxmox/packages/proxmox-kernel-*' \"$2\" -- && \
+                  mkdir \"$3\" && ln -s usr/lib \"$3/lib\" && \
+                  dpkg-deb --fsys-tarfile \"$2\"/*.deb | tar -C \"$3\" -x";
     let unpack = Command::new("sh")
         .args(["-c", script, "sh"])
-        .args([&rack.lab.base.iso, &directory])
+        .args([&rack.lab.base.iso, scratch.path(), &directory])
         .output()?;
     ensure!(unpack.status.success(), "unpacking the kernel: {unpack:?}");
 
