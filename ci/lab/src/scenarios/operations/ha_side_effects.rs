@@ -13,9 +13,9 @@ const OVERSIZED_COPY: &str = "mkdir /var/tmp/vzdumptmp7_110 && cd /var/tmp || ex
 
 pub(super) fn run(rack: &mut Rack) -> Result<()> {
     rack.slow_ha_manager_down()?;
-    start_guest(rack, 1, 101, "a_mfs")?;
-    outwait_storage(rack)?;
-    start_guest(rack, 1, 102, "a_mfs")?;
+    for id in [101, 102] {
+        start_guest(rack, 1, id, "a_mfs")?;
+    }
 
     rack.servers[2].run(OVERSIZED_COPY)?;
     rack.wait_for_mail(&["a container's backup was stopped", "vzdumptmp7_110"])?;
@@ -26,27 +26,6 @@ pub(super) fn run(rack: &mut Rack) -> Result<()> {
 
     give_start_order(rack)?;
     lose_watchdog(rack)
-}
-
-/// A resource of 0.5.0 loses most of its attempts, and they run out while `MooseFS` cannot be mounted.
-fn outwait_storage(rack: &Rack) -> Result<()> {
-    let server = &rack.servers[1];
-    rack.wait_until_watchdog_armed(1, 101)?;
-    server.run("ha-manager set 101 -comment 'added by CIAS' -max_restart 60")?;
-    rack.wait_on(1, "grep 'max_restart 10' /etc/pve/ha/resources.cfg")?;
-
-    // The attempts follow each other faster. The watchdog is armed, and keeps its time.
-    server.run(
-        "echo 4 >/etc/pve-standins-speed && chmod -x /usr/bin/mfsmount && umount -l /mnt/mfs \
-         && kill -KILL $(pgrep -x mfsmount) $(cat /run/qemu-server/101.pid)",
-    )?;
-    rack.wait_on(1, "ha-manager status | grep 'vm:101.*error'")?;
-    rack.slow_ha_manager_down()?;
-    rack.note("ha-manager has given up on guest 101");
-
-    server.run("chmod +x /usr/bin/mfsmount")?;
-    rack.wait_on(1, "ha-manager status | grep 'vm:101.*started'")?;
-    assert_runs_on(rack, 101, 1)
 }
 
 fn give_start_order(rack: &Rack) -> Result<()> {

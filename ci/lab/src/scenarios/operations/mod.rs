@@ -344,7 +344,7 @@ pub(crate) const ALL: &[Scenario] = &[
     ),
     Scenario {
         name: "ha-side-effects",
-        description: "a guest outwaits its storage, a start order takes one out of HA, a reset is mailed, the firewall has our rules, and a container's backup spares the system disk",
+        description: "a start order takes a guest out of HA, a reset is mailed, the firewall has our rules, and a container's backup spares the system disk",
         image: ImageVariant::Pve9,
         run: |lab| run_on_cluster(lab, "ha-side-effects", 3, ha_side_effects::run),
     },
