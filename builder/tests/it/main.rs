@@ -26,9 +26,9 @@ mod program;
 mod public_sites;
 mod pve9;
 mod pxe;
+mod refused_upgrades;
 #[path = "../../../firstboot/tests/support/released.rs"]
 mod release;
-mod refused_upgrades;
 mod released;
 mod reset;
 mod secrets;
