@@ -45,6 +45,11 @@ const RESTART_DEADLINE: Duration = Duration::from_mins(5);
 /// A trouble of every guest: ha-manager is disarmed, or the probes say nothing about the storages.
 const NO_RESTARTS: &str = "no-restarts";
 
+/// A trouble that has always just ended, until the node has been up for [`BOOT_TIME`]. After a power
+/// cut a guest may need what no probe sees, such as a hook script on a NAS that boots slowly.
+const BOOTING: &str = "booting";
+const BOOT_TIME: Duration = Duration::from_mins(20);
+
 /// The troubles despite which a start may work, and which may last: a full `MooseFS` is one.
 const MILD_TROUBLES: [&str; 2] = [WRITE_PROBLEM, STORAGES_PROBLEM];
 
@@ -74,7 +79,7 @@ fn troubles_of(
         troubles.extend([NO_RESTARTS, WRITES_PROBLEM, ACCESS_PROBE].map(str::to_owned));
     }
     if resource.is_some_and(|it| it.start_attempts != StartAttempts::Administrators) {
-        troubles.extend([NO_RESTARTS, STORAGES_PROBLEM].map(str::to_owned));
+        troubles.extend([NO_RESTARTS, BOOTING, STORAGES_PROBLEM].map(str::to_owned));
         troubles.extend(guest.is_on_moosefs.then(|| WRITE_PROBLEM.to_owned()));
         let config = GuestConfig::read(root, &guest.kind.local_config_file(guest.id))?;
         let used = config
@@ -139,6 +144,9 @@ impl HaRestarter {
         let began_at = *self.began_at.get_or_insert(now);
         self.troubled_at
             .extend(present.iter().map(|it| (it.clone(), now)));
+        if now < BOOT_TIME {
+            self.troubled_at.insert(BOOTING.to_owned(), now);
+        }
         self.failed_since.retain(|id, _| failed_ids.contains(id));
 
         let mut begun = read_ids(root, RESTART_RECORD)?;
@@ -285,9 +293,21 @@ mod tests {
             .collect()
     }
 
-    /// The minutes at which VM 101 is restarted. It has this `disk` and `max_restart`, and is found in
-    /// the state `error` at each minute from 11 on, while the node has these troubles.
+    /// [`restart_minutes_since_boot`] from minute 11 of the node's second hour on, counted within that hour.
     fn restart_minutes(disk: &str, max_restart: u32, troubles_by_minute: &[&str]) -> Vec<u64> {
+        let resource = format!("comment added by CIAS for failover\n\tmax_restart {max_restart}");
+        let minutes = restart_minutes_since_boot(disk, &resource, 71, troubles_by_minute);
+        minutes.iter().map(|minute| minute - 60).collect()
+    }
+
+    /// The minutes at which VM 101 is restarted. It has this `disk` and `resource`, and is found in
+    /// the state `error` at each minute from `first` on, while the node has these troubles.
+    fn restart_minutes_since_boot(
+        disk: &str,
+        resource: &str,
+        first: u64,
+        troubles_by_minute: &[&str],
+    ) -> Vec<u64> {
         let tree = Tree::from_text(&format!(
             "/etc/pve/local -> nodes/a\n/etc/pve/qemu-server -> nodes/a/qemu-server\n/var/lib/cias/\n\
              /etc/pve/storage.cfg = dir: a_mfs\\n\\tpath /mnt/mfs/a\\n\\nnfs: nas\n\
@@ -295,8 +315,7 @@ mod tests {
         ));
         let root = tree.root();
         mark_as_pve9(&root);
-        let resource =
-            format!("vm: 101\n\tcomment added by CIAS for failover\n\tmax_restart {max_restart}\n");
+        let resource = format!("vm: 101\n\t{resource}\n");
         put(&root.path("/etc/pve/ha/resources.cfg"), resource);
 
         let mut restarter = HaRestarter::default();
@@ -312,7 +331,7 @@ mod tests {
         assert!(!is_restarted_at(0, "", "started"));
 
         let mut minutes = Vec::new();
-        for (minute, troubles) in (11..).zip(troubles_by_minute) {
+        for (minute, troubles) in (first..).zip(troubles_by_minute) {
             if is_restarted_at(minute, troubles, "error") {
                 assert!(!is_restarted_at(minute, troubles, "stopped"));
                 minutes.push(minute);
@@ -372,6 +391,21 @@ mod tests {
             r#"{"disarm": {}}"#,
         );
         assert_eq!(troubles(), [NO_RESTARTS, "storage:nas"]);
+    }
+
+    #[test]
+    fn soon_after_a_boot_a_guest_is_restarted_whatever_the_cause_and_the_comment() {
+        for (resource, wanted) in [
+            (
+                "comment added by CIAS for failover\n\tmax_restart 10",
+                &[18, 19, 20][..],
+            ),
+            ("comment mail server\n\tmax_restart 10", &[18, 19, 20]),
+            ("comment mail server\n\tmax_restart 3", &[]),
+        ] {
+            let minutes = restart_minutes_since_boot("a_mfs", resource, 18, &[""; 8]);
+            assert_eq!(minutes, wanted, "{resource}");
+        }
     }
 
     #[test]

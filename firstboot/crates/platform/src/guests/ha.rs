@@ -51,6 +51,8 @@ pub enum StartAttempts {
     Ours,
     /// More than the web interface accepts. See [`lower_start_attempts`].
     OfEarlierRelease,
+    /// Our number below another comment: nobody can have asked for more attempts.
+    Commented,
     Administrators,
 }
 
@@ -60,6 +62,7 @@ impl StartAttempts {
         match (value("comment"), value("max_restart")) {
             (OWN_COMMENT | EARLIER_COMMENT, START_ATTEMPTS) => Self::Ours,
             (EARLIER_COMMENT, EARLIER_START_ATTEMPTS) => Self::OfEarlierRelease,
+            (_, START_ATTEMPTS) => Self::Commented,
             _ => Self::Administrators,
         }
     }
@@ -93,8 +96,10 @@ fn parse_resources(text: &str, rules: &str) -> BTreeMap<u32, HaResource> {
             "state" => STATES.contains(&value),
             _ => DEFAULT_ONE.contains(&name) && value == "1",
         };
-        let is_unchanged = start_attempts != StartAttempts::Administrators
-            && unknown_property(&section, is_as_added).is_none();
+        let is_unchanged = matches!(
+            start_attempts,
+            StartAttempts::Ours | StartAttempts::OfEarlierRelease
+        ) && unknown_property(&section, is_as_added).is_none();
 
         let is_ours = is_unchanged && !is_in_rule && !is_ignored;
         resources.insert(
