@@ -138,9 +138,11 @@ pub(crate) fn open_move(path: &str, text: &str) -> Option<GuestMove> {
 pub(crate) fn cancel_restore(files: &mut BTreeMap<String, String>, planned: &GuestMove) {
     let GuestMove { id, kind, from, .. } = planned;
     let is_the_guest = |path: &str| parse_guest_path(path).is_some_and(|guest| guest.id == *id);
-    let has_arrived = files
-        .iter()
-        .any(|(path, text)| is_the_guest(path) && !config::is_placeholder(*kind, text));
+    // An administrator may have given the id to a guest of the other kind.
+    let has_arrived = files.iter().any(|(path, text)| {
+        parse_guest_path(path)
+            .is_some_and(|guest| guest.id == *id && !config::is_placeholder(guest.kind, text))
+    });
     if !planned.method.is_restore() || has_arrived {
         return;
     }
@@ -509,9 +511,14 @@ mod tests {
     fn only_a_placeholder_gives_way_to_the_guest_that_was_being_restored() {
         let planned = GuestMove::new(101, "c", "a", cias_guests::MoveMethod::Restore("x".into()));
         let placeholder = "meta: rtime=1,uid=a\n\n[PENDING]\nmeta: uid=b\n";
-        for (found, wanted) in [(placeholder, "name: web"), ("name: mail", "name: mail")] {
+        let container = "HOSTNAME=\"mail\"\nVE_PRIVATE=\"/var/lib/vz/private/101\"\n";
+        for (directory, found, wanted) in [
+            ("qemu-server", placeholder, "name: web"),
+            ("qemu-server", "name: mail", "name: mail"),
+            ("openvz", container, container),
+        ] {
             let mut files = BTreeMap::from([
-                ("nodes/a/qemu-server/101.conf".into(), found.into()),
+                (format!("nodes/a/{directory}/101.conf"), found.into()),
                 (
                     "nodes/c/qemu-server/101.conf.dead".into(),
                     "name: web".into(),
