@@ -115,6 +115,21 @@ fn wrong_repositories_and_an_administrators_maintenance_stop_it_before_any_chang
 }
 
 #[test]
+fn an_update_does_not_inherit_the_consent_of_an_unfinished_upgrade() {
+    let node = outdated_node(&[Alive, Alive], "");
+    let record = json!({
+        "coordinator": "a", "remaining": ["a"], "stoppable_guests": [101], "replaces_mounts": true, "saved_at": 0
+    });
+    node.put(RECORD, record.to_string());
+    assert_prints(
+        &node,
+        "update --yes",
+        5,
+        &["the upgrade of MooseFS is unfinished"],
+    );
+}
+
+#[test]
 fn an_update_does_not_begin_while_ha_is_disarmed() {
     let node = outdated_node(&[Alive, Alive], "");
     node.put("etc/pve/ha/resources.cfg", "vm: 101\n");

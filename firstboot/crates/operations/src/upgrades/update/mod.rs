@@ -36,6 +36,13 @@ pub fn run(
     let _lock = coordinator::lock_for_update(local_node)?;
 
     let earlier = UpdateRecord::read(root)?;
+    // That record's consent to stop guests, and its lack of a health check, were not meant for an update.
+    if let Some(other) = earlier.as_ref().filter(|it| it.replaces_mounts) {
+        return Err(refused(format!(
+            "the upgrade of MooseFS is unfinished: resume it with `{}`, or give it up with `cias update --cancel`",
+            other.command()
+        )));
+    }
     let (mut record, mut plan) = plan::make(local_node, earlier.as_ref(), stops_guests)?;
     if earlier.is_none() && record.remaining.is_empty() {
         return Ok(plan);
