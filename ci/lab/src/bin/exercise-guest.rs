@@ -14,8 +14,10 @@
 //! | `TAG flush GUEST NUMBER` | writes that block, and flushes the disk | `NUMBER` |
 //! | `TAG force GUEST NUMBER` | writes it with FUA in a VM, and otherwise with `O_DSYNC` | `NUMBER` |
 //! | `TAG count GUEST 0` | reads the disk | the number of the first block that is wrong |
+//! | `TAG process GUEST 0` | nothing | a random number that lasts as long as this process, so in a VM for one boot |
 
 use std::fs::{self, File};
+use std::hash::{BuildHasher, RandomState};
 use std::io::{self, BufRead, Read, Write};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::process::Command;
@@ -72,6 +74,7 @@ fn wait_for_shutdown() -> Result<()> {
 }
 
 fn serve(disk: &Disk) -> Result<()> {
+    let process = usize::try_from(RandomState::new().hash_one(()))?;
     for line in io::stdin().lock().split(b'\n') {
         // A serial port drops input during a boot. The asker repeats a request that gets no answer.
         let line = String::from_utf8_lossy(&line?).into_owned();
@@ -86,6 +89,7 @@ fn serve(disk: &Disk) -> Result<()> {
             "flush" => disk.write_and_flush(guest, number).map(|()| number),
             "force" => disk.force(guest, number).map(|()| number),
             "count" => disk.count_intact_blocks(guest),
+            "process" => Ok(process),
             _ => continue,
         };
         match result {

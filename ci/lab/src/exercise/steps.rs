@@ -11,7 +11,7 @@ use super::guest::{
 };
 use super::node::{Node, SSH_FAILED, find_node, quote, retry};
 use super::report::show_progress;
-use super::survey::{list_guests, missing_program, node_that_fails};
+use super::survey::{list_guests, missing_program, node_that_fails, require_only_own_guests};
 use super::writer::{BlockWriter, BlocksOfCopy};
 use crate::wait;
 
@@ -46,6 +46,7 @@ pub(super) struct Exercise<'a> {
 impl<'a> Exercise<'a> {
     /// Removes the guests, disks and backups of this exercise, or of an earlier one.
     pub(super) fn clean_up(&self) -> Result<()> {
+        require_only_own_guests(&self.nodes[0])?;
         for guest in ALL_GUESTS {
             // ha-manager may start a guest once more, just as its resource is removed.
             retry(|| {
@@ -119,7 +120,7 @@ impl<'a> Exercise<'a> {
     }
 
     pub(super) fn migrate_to(&self, target: &Node) -> Result<()> {
-        self.while_writing(|| {
+        self.while_vms_stay_up(|| {
             for guest in &self.guests {
                 let node = guest.wait_until_running(self.nodes)?;
                 if node.name != target.name {
@@ -178,7 +179,7 @@ impl<'a> Exercise<'a> {
 
     /// The guests all run on `node`.
     pub(super) fn maintain(&self, node: &Node) -> Result<()> {
-        self.while_writing(|| {
+        self.while_vms_stay_up(|| {
             node.run("cias maintenance on")?;
             for guest in &self.guests {
                 let found = guest.wait_until_running(self.nodes)?;
@@ -187,7 +188,7 @@ impl<'a> Exercise<'a> {
             Ok(())
         })?;
 
-        self.while_writing(|| {
+        self.while_vms_stay_up(|| {
             node.run("cias maintenance off")?;
             self.wait_until_all_run_on(node)
         })
@@ -203,6 +204,7 @@ impl<'a> Exercise<'a> {
 
     /// Types the command on `node`. That node is told to reboot, so that there is always work.
     pub(super) fn update(&self, node: &Node) -> Result<()> {
+        require_only_own_guests(node)?;
         node.run("touch /run/reboot-required")?;
         retry(|| {
             let plan = node.run("cias update --dry-run 2>&1")?;
@@ -212,7 +214,7 @@ impl<'a> Exercise<'a> {
         let boot = boot_id(node)?;
         let old_lines: usize = node.run(&format!("wc -l <{OPERATIONS_LOG}"))?.parse()?;
 
-        self.while_writing(|| {
+        self.while_vms_stay_up(|| {
             let command = "cias update --yes";
             let output = node.output_within(UPDATE_TIMEOUT, command, &[])?;
             // The reboot may end the connection before the command's exit code has arrived.
@@ -231,6 +233,7 @@ impl<'a> Exercise<'a> {
         let master = retry(|| self.master())?;
         self.migrate_to(master)?;
         let boot = boot_id(master)?;
+        require_only_own_guests(master)?;
 
         self.while_writing(|| {
             show_progress(&format!("resetting {}", master.name));
@@ -339,6 +342,22 @@ impl<'a> Exercise<'a> {
             Some((writer, blocks)) => writer.check_return_to(blocks),
             None => Ok(()),
         }
+    }
+
+    /// Like [`Self::while_writing`]. A VM that crashes and is started again would pass that.
+    fn while_vms_stay_up(&self, action: impl FnOnce() -> Result<()>) -> Result<()> {
+        let boots = self.writers.iter().map(BlockWriter::boot);
+        let boots = boots.collect::<Result<Vec<_>>>()?;
+        self.while_writing(action)?;
+
+        for (writer, boot) in self.writers.iter().zip(boots) {
+            let name = writer.guest.name;
+            ensure!(
+                writer.boot()? == boot,
+                "{name} has not stayed up: it has booted again"
+            );
+        }
+        Ok(())
     }
 
     /// The guests write before, during and after `action`. Then they must read every confirmed block.

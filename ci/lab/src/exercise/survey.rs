@@ -9,7 +9,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::guest::{ALL_GUESTS, BACKUP_STORAGE, GUEST_STORAGE, Guest, NAME_PREFIX, WORK_DIRECTORY};
-use super::node::{Node, SSH_FAILED, quote};
+use super::node::{Node, SSH_FAILED, quote, retry};
 
 /// With fewer nodes, ha-manager restarts no guest.
 const MIN_NODES: usize = 3;
@@ -50,6 +50,7 @@ pub(super) fn require_throw_away_cluster(nodes: &mut [Node]) -> Result<()> {
         check_membership(&names, &status)?;
         require_storages(node)?;
     }
+    require_one_cluster(nodes)?;
 
     let has_leftovers = nodes[0].test(&format!("[ -d {WORK_DIRECTORY} ]"))?;
     check_guests(&list_guests(&nodes[0])?, has_leftovers)?;
@@ -65,6 +66,26 @@ pub(super) fn require_throw_away_cluster(nodes: &mut [Node]) -> Result<()> {
         )));
     }
     Ok(())
+}
+
+/// The nodes of two sites can have the same names.
+fn require_one_cluster(nodes: &[Node]) -> Result<()> {
+    let authority = |node: &Node| node.run("cat /etc/pve/pve-root-ca.pem").map_err(too_early);
+    let first = authority(&nodes[0])?;
+    for node in &nodes[1..] {
+        if authority(node)? != first {
+            return Err(ErrorClass::BadInput.error(format!(
+                "{} and {} are nodes of different clusters: check their addresses",
+                nodes[0].name, node.name
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// The exercise takes hours, in which somebody may have begun to use the cluster.
+pub(super) fn require_only_own_guests(node: &Node) -> Result<()> {
+    check_guests(&retry(|| list_guests(node))?, true)
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "for `map_err`")]

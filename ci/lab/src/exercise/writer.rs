@@ -88,7 +88,17 @@ impl<'a> BlockWriter<'a> {
     }
 
     fn count_intact_blocks(&self) -> Result<usize> {
-        retry(|| match self.channel().ask("count", 0).transpose() {
+        self.ask_until_answered("count")
+    }
+
+    /// A number that changes when a VM boots again. A container has none.
+    pub(super) fn boot(&self) -> Result<Option<usize>> {
+        let ask = || self.ask_until_answered("process");
+        self.guest.is_vm().then(ask).transpose()
+    }
+
+    fn ask_until_answered(&self, verb: &'static str) -> Result<usize> {
+        retry(|| match self.channel().ask(verb, 0).transpose() {
             Some(result) => Ok(result),
             None => bail!("no answer"),
         })
