@@ -122,7 +122,7 @@ mod tests {
         let older = model.content(0..1);
         model.write(0..2, write(2));
 
-        assert_eq!(model.wrong_sectors(0, &model.content(0..3)), []);
+        assert_eq!(model.wrong_sectors(0, &model.content(0..3)), [0_usize; 0]);
         let of_other_vm = content_of(WriteId { vm: 8, number: 2 }, 0);
         let zeros = vec![0; SECTOR_BYTES];
         for wrong in [older, model.content(1..2), of_other_vm, zeros] {
