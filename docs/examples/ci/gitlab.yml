@@ -8,7 +8,7 @@
 # 2. Record the checksums of the downloads, and export your public key. If you have none, `gpg --generate-key` makes one.
 #
 #      mkdir downloads && echo downloads >>.gitignore
-#      cp cias-builder_0.5.0_amd64.deb downloads/cias-builder.deb &&
+#      cp cias-builder_0.6.0_amd64.deb downloads/cias-builder.deb &&
 #          cp proxmox-ve.iso downloads/ &&
 #          sha256sum downloads/* >downloads.sha256 &&
 #          gpg --armor --export admin@example.com >iso-key.asc
@@ -28,7 +28,7 @@
 # of memory, which the standard runners for private repositories are too small for.
 # Give such a runner the tag `kvm`, and start the job `try`.
 variables:
-  BUILDER_URL: https://files.example.com/cias-builder_0.5.0_amd64.deb
+  BUILDER_URL: https://files.example.com/cias-builder_0.6.0_amd64.deb
   ISO_URL: https://files.example.com/proxmox-ve.iso
 
 default:
