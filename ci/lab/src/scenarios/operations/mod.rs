@@ -9,6 +9,7 @@ mod day_two;
 mod declared_storage;
 mod departures;
 mod disk_removal;
+mod exercise;
 mod failed_moves;
 mod failing_disk;
 mod findings;
@@ -119,6 +120,12 @@ pub(crate) const ALL: &[Scenario] = &[
         departures::maintenance,
         "a node in maintenance is off without alarm and gets its guests back; without that it is removed; `cias switch`"
     ),
+    Scenario {
+        name: "exercise",
+        description: "`lab exercise` refuses a cluster with a guest, and then passes each step that the stand-ins can do",
+        image: ImageVariant::Pve9,
+        run: |lab| run_on_cluster(lab, "exercise", 3, exercise::run),
+    },
     Scenario {
         name: "many-moves",
         description: "30 guests leave a node one at a time, several at once, and despite a kill; prints the ratio of the times",
