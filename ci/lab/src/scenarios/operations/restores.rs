@@ -283,7 +283,8 @@ fn create_vms_of_pve9(rack: &Rack) -> Result<()> {
          && echo virtio0 >/mnt/mfs/a/images/117/vm-117-disk-0.raw \
          && printf '%s\\n' 'name: windows' 'memory: 32' 'onboot: 1' 'bios: ovmf' 'efidisk0: local:117/vm-117-disk-0.raw,efitype=4m' \
          'tpmstate0: local:117/vm-117-disk-1.raw,version=v2.0' 'virtio0: a_mfs:117/vm-117-disk-0.raw' \
-         'ide2: a_mfs:117/vm-117-cloudinit.raw,media=cdrom' >/etc/pve/local/qemu-server/117.conf",
+         'ide2: a_mfs:117/vm-117-cloudinit.raw,media=cdrom' >/etc/pve/local/qemu-server/117.conf \
+         && qm set 117 -cores 1",
     )?;
     create_local_vm(rack, 118, "future", 6)?;
     for id in [117, 118] {
@@ -291,13 +292,31 @@ fn create_vms_of_pve9(rack: &Rack) -> Result<()> {
         isolated.run(&format!("qm start {id}"))?;
     }
     isolated.run("echo 'holodisk0: /srv/new' >>/etc/pve/local/qemu-server/118.conf")?;
+    // From here on, Proxmox VE refuses a new guest under any id of this scenario.
+    isolated.run("echo 'next-id: enforce=1,lower=500,unique=1' >>/etc/pve/datacenter.cfg")?;
+    for other in &rack.servers[..ISOLATED_NODE] {
+        fail_first_restore_of_117(other)?;
+    }
     rack.wait_until_guest_known(118)
+}
+
+/// Makes `qmrestore` fail once after it has written its placeholder, as when a NAS stalls.
+fn fail_first_restore_of_117(server: &RackServer) -> Result<()> {
+    let path = server.run("command -v qmrestore")?;
+    server.run(&format!(
+        "mkdir -p /opt/intact && ln -s $(readlink -f {path}) /opt/intact/qmrestore && rm {path}"
+    ))?;
+    let script = "#!/bin/sh\n\
+        [ $2 = 117 ] && mkdir /run/restore-has-failed && set -- \"$@\" -storage missing\n\
+        exec /opt/intact/qmrestore \"$@\"\n";
+    server.write_file(&path, 0o755, script)
 }
 
 /// Checks what `cias dead` has done with the VMs of [`create_vms_of_pve9`].
 fn check_vms_of_pve9(rack: &Rack) -> Result<()> {
     rack.wait_for_mail(&["RESTORED from /mnt/mfs/a/dump/vzdump-qemu-117-", ".vma.zst"])?;
     let host = &rack.servers[wait_for_guest_host(rack, 117)?];
+    host.run("ls /run/restore-has-failed")?;
     let config = "/etc/pve/local/qemu-server/117.conf";
     for key in ["efidisk0", "tpmstate0", "virtio0"] {
         host.run(&format!(
