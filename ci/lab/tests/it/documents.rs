@@ -29,9 +29,8 @@ const ALLOWED_PROGRAMS: [&str; 11] = [
     "sha256sum",
 ];
 
-/// The end of each prompt of `init` and `openssl passwd`, with the answer. Every default is taken.
-const PROMPT_ANSWERS: [(&str, &str); 6] = [
-    ("Password: ", "correct horse"),
+/// The end of each prompt of `init`, with the answer. Every default is taken.
+const PROMPT_ANSWERS: [(&str, &str); 5] = [
     ("Root's password for all nodes: ", "correct horse"),
     ("Once more: ", "correct horse"),
     ("mail address: ", "admin@example.com"),
@@ -310,6 +309,10 @@ fn answer_prompt(screen: &str) -> Option<String> {
     // The default is this machine's router, if it has one.
     if screen.contains("The servers' gateway") && screen.ends_with(": ") {
         return Some("10.0.0.254/8".to_owned());
+    }
+    // `openssl passwd` runs in a pipe, whose other program may print behind this prompt.
+    if screen.contains("Password: ") {
+        return Some("correct horse".to_owned());
     }
     let (_, typed) = PROMPT_ANSWERS
         .iter()
