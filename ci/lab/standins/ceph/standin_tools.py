@@ -1,5 +1,6 @@
 """What the stand-ins for pveceph and ceph-volume share."""
 
+import atexit
 import json
 import subprocess
 import sys
@@ -62,6 +63,9 @@ class Monitors:
             self.cluster.connect()
         except rados.Error as error:
             raise Failure(f"rados_connect failed - {error}") from error
+        # Python's binding never closes a connection by itself. Its threads would outlive the library's
+        # static data at the exit, and abort the program if a monitor sends a new map just then.
+        atexit.register(self.cluster.shutdown)
 
     def command(self, prefix: str, data: bytes = b"", /, **arguments: object) -> bytes:
         request = json.dumps({"prefix": prefix, **arguments})
