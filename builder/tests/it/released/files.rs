@@ -37,13 +37,17 @@ fn copy_media(release: &Path) -> tempfile::TempDir {
 }
 
 #[test]
-fn site_files_of_each_release_mean_what_they_meant() {
+fn site_files_of_each_release_mean_what_they_meant_until_the_new_defaults_count() {
     let first = release::of_first_release("");
     let written_by_hand = [(first.clone(), "every-key"), (first, "founder-by-mac")];
     let written_by_init = release::directories().into_iter().map(|dir| (dir, "site"));
 
     for (release, name) in written_by_init.chain(written_by_hand) {
         let dir = copy_media(&release);
+        let file = dir.path().join(format!("{name}.toml"));
+        let kept = cias_site::former_defaults::keep(&fs::read_to_string(&file).unwrap());
+        fs::write(&file, kept).unwrap();
+
         let json = assert_success(&builder(
             dir.path(),
             &["check", "--json", &format!("{name}.toml")],
@@ -147,6 +151,11 @@ fn check_iso(release: &Path) {
         [""; 0]
     );
 
+    // The stand-in of Proxmox's ISO is no known release.
+    let stock_sha256 = printed_json("build")["source_sha256"].clone();
+    let list = dir.path().join("SHA256SUMS");
+    fs::write(list, stock_sha256.as_str().unwrap()).unwrap();
+
     let output = builder(dir.path(), &["inspect", "--json", "cluster.iso"]);
     let (released, printed): (_, Value) = (
         printed_json("inspect"),
@@ -224,5 +233,30 @@ fn each_json_field_that_the_release_printed_is_still_there() {
         ),
     ] {
         has(name, &assert_success(&fixture.bench.run(args)));
+    }
+}
+
+#[test]
+fn a_netboot_directory_of_a_release_opens_and_keeps_its_servers() {
+    for version in ["0.1.0", "0.5.0"] {
+        let dir = copy_media(&release::fixtures_dir().join(version));
+        let packed = File::open(dir.path().join("netboot.tar.gz")).unwrap();
+        let netboot = dir.path().join("netboot");
+        let mut archive = tar::Archive::new(GzDecoder::new(packed));
+        archive.unpack(&netboot).unwrap();
+        let list = netboot.join("private/machines.json");
+        let released = read_json(&list);
+
+        let allow = ["pxe", "allow", "netboot", "52:54:00:00:00:02"];
+        assert_success(&builder(dir.path(), &allow));
+
+        let today = read_json(&list);
+        assert_eq!(changed(&released, &today, ""), [""; 0], "{version}");
+        assert_eq!(today.as_object().unwrap().len(), 2, "{version}");
+        let site = fs::read(netboot.join("private/site.bin")).unwrap();
+        assert_eq!(
+            region::decode(&site).unwrap().site_toml,
+            fs::read_to_string(dir.path().join("site.toml")).unwrap()
+        );
     }
 }
