@@ -9,6 +9,7 @@ use std::fs;
 use cias_cluster::ledger_store;
 use cias_election::founder::MachineId;
 use cias_election::founder::ledger::{LedgerEntry, LedgerState};
+use cias_site::former_defaults::KEEPING_LINE;
 use cias_site::{NodeIdentity, Site, installed};
 
 use crate::released::node_from_release;
@@ -17,6 +18,7 @@ use crate::support::node::Node;
 const MASTER: &str = "pve-rack-a-0-1";
 const MISSED_MARKER: &str = "etc/pve/nodes/pve-rack-a-1-1/cias-missed-site-file";
 const NO_POWER_OFF: &str = "[power]\nminutes = 0\n";
+const UPGRADE_MARKER: &str = "etc/cias/site.toml.from-0.5.0";
 const DISKS_WAIT: &str = "the data disks are left alone";
 
 const SSH_TO_MASTER: &str = r#"for question; do :; done
@@ -143,4 +145,49 @@ fn a_member_takes_the_file_only_if_it_has_missed_site_apply() {
 
     assert_eq!(run(&node).0.power.minutes, 0);
     assert!(!node.path(MISSED_MARKER).exists());
+}
+
+/// What the Master has published as the version of its program.
+fn set_masters_version(node: &Node, version: &str) {
+    let status = format!(r#"{{"version":"{version}","role":"Master","at":1}}"#);
+    let path = cias_platform::pmxcfs::cias::node_status(MASTER);
+    node.put(path.trim_start_matches('/'), status);
+}
+
+#[test]
+fn an_upgraded_node_takes_the_harmless_defaults_once_all_nodes_are_upgraded() {
+    let node = member("[watch]\nminutes = 45\n", "");
+    node.put(UPGRADE_MARKER, "");
+    set_masters_version(&node, "0.5.0");
+    let (site, _) = run(&node);
+    assert!(!site.power.ups_only && !site.disks.first_setup_only && !site.moosefs.is_closed());
+    assert!(!node.path("etc/cias/site.toml.before").exists());
+
+    set_masters_version(&node, "0.6.0");
+    let plan = node.assert_exit(0, &["plan"]).0;
+    assert!(plan.contains("power.ups_only = true (was false)"), "{plan}");
+    let (site, _) = run(&node);
+    assert!(site.power.ups_only && site.disks.first_setup_only && !site.moosefs.is_closed());
+    assert_eq!(site.watch.minutes, 45);
+
+    // Release 0.5.0 reads the same after `cias upgrade --back`.
+    let text = node.read("etc/cias/site.toml");
+    assert!(text.contains("\nups_only = true\n") && text.contains(KEEPING_LINE));
+    assert!(!node.path(UPGRADE_MARKER).exists());
+}
+
+#[test]
+fn a_newcomer_closes_its_storage_only_if_the_cluster_has() {
+    for (version, is_upgraded, is_closed) in [
+        ("0.5.0", false, false),
+        ("0.6.0", true, false),
+        ("0.6.0", false, true),
+    ] {
+        let node = newcomer("", "");
+        set_masters_version(&node, version);
+        if is_upgraded {
+            node.put(&format!("master/{UPGRADE_MARKER}"), "");
+        }
+        assert_eq!(run(&node).0.moosefs.is_closed(), is_closed, "{version}");
+    }
 }

@@ -11,11 +11,12 @@ use cias_platform::cluster::{
     self, conf_recovery, credentials, daemon, durability, liveness, stack,
 };
 use cias_platform::pmxcfs::synthetic::LOCK_TIMEOUT;
+use cias_site::installed;
 use cias_state::step::StepFinding;
 
 use crate::join::trust;
 use crate::membership::{self, ClusterObservation, MembershipState};
-use crate::{enrol, last_cluster, root_keys};
+use crate::{enrol, last_cluster, root_keys, site_file};
 
 /// How long the cluster may take to appear once its services were started.
 pub(crate) const CLUSTER_VISIBLE_TIMEOUT: Duration = Duration::from_mins(1);
@@ -129,7 +130,7 @@ pub fn wait_for_quorum(system: &System, name: &str) -> Result<()> {
 /// [`MembershipState::Complete`] is reached only at their end.
 pub(crate) fn finish_membership(system: &System, name: &str) -> Result<()> {
     liveness::poll(&system.root)?;
-    root_keys::restore(&system.root)?;
+    restore_own_keys(&system.root)?;
     credentials::create_missing(system)?;
 
     // From here on this node relies on the cluster to remember it.
@@ -138,6 +139,16 @@ pub(crate) fn finish_membership(system: &System, name: &str) -> Result<()> {
     last_cluster::record(&system.root, name)?;
     enrol::remove_join_key(system)?;
     root_keys::remove_backup(&system.root)
+}
+
+/// A newcomer's media may have keys that the site has revoked since, and the cluster already has
+/// the others.
+pub(crate) fn restore_own_keys(root: &Sysroot) -> Result<()> {
+    if site_file::is_newcomer(root)? {
+        root_keys::restore_except(root, &installed::load(root)?.site.ssh_keys)
+    } else {
+        root_keys::restore(root)
+    }
 }
 
 /// The check of a step that makes this node a member of `cluster`, which `todo` describes.

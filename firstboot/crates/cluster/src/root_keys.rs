@@ -1,6 +1,6 @@
 //! Keeps the keys that `pvecm` would lose. In a join it replaces root's `authorized_keys` by a link to
 //! the cluster's file, and what was in the node's own database is gone (docs/dev/facts.md 16). Also
-//! adds the keys that a site gains.
+//! adds and removes the keys of the site.
 
 use anyhow::Result;
 use cias_host::files;
@@ -8,7 +8,7 @@ use cias_host::ssh_keys::{self, PublicKeyLine};
 use cias_host::system::Sysroot;
 use cias_platform::pmxcfs;
 
-use crate::peers::NodeSshKeys;
+use crate::peers::{self, NodeSshKeys};
 
 pub const ROOT_AUTHORIZED_KEYS: &str = "/root/.ssh/authorized_keys";
 
@@ -34,8 +34,25 @@ pub(crate) fn has_backup(root: &Sysroot) -> bool {
 
 /// Adds the backed-up keys to the file that sshd reads now. The backup stays.
 pub fn restore(root: &Sysroot) -> Result<()> {
+    restore_except(root, &[])
+}
+
+/// Like [`restore`], but leaves out these `keys`.
+pub(crate) fn restore_except(root: &Sysroot, keys: &[String]) -> Result<()> {
     let backup = files::read_editable(&root.path(BACKUP_FILE))?.unwrap_or_default();
-    authorize(root, &backup)
+    authorize(root, &without_keys(&backup, keys))
+}
+
+/// Whether `line` has one of `keys`, whatever their options and comments are.
+pub(crate) fn is_one_of(line: &str, keys: &[String]) -> bool {
+    let mut keys = keys.iter().filter_map(|key| PublicKeyLine::parse(key));
+    PublicKeyLine::parse(line).is_some_and(|found| keys.any(|key| key.material == found.material))
+}
+
+fn without_keys(text: &str, keys: &[String]) -> String {
+    text.split_inclusive('\n')
+        .filter(|line| !is_one_of(line, keys))
+        .collect()
 }
 
 /// The file that sshd reads now: the cluster's, or root's own.
@@ -60,6 +77,25 @@ pub fn missing_keys<'k>(root: &Sysroot, old: &[String], new: &'k [String]) -> Re
     Ok(new.iter().map(String::as_str).filter(is_missing).collect())
 }
 
+/// The keys with which the nodes log in to each other.
+pub(crate) fn node_keys(root: &Sysroot) -> Result<Vec<String>> {
+    let keys = peers::all(root)?.into_iter().filter_map(|peer| peer.keys);
+    let keys = keys.chain(NodeSshKeys::read_local(root));
+    Ok(keys.map(|keys| keys.root).collect())
+}
+
+/// The lines of root's file whose keys belong neither to the site nor to a node.
+pub fn keys_outside_site(root: &Sysroot, site_keys: &[String]) -> Result<Vec<String>> {
+    let known = [site_keys, &node_keys(root)?].concat();
+    let current = files::read_editable(&root.path(active_file(root)))?.unwrap_or_default();
+    let is_outside = |line: &&str| PublicKeyLine::parse(line).is_some() && !is_one_of(line, &known);
+    Ok(current
+        .lines()
+        .filter(is_outside)
+        .map(str::to_owned)
+        .collect())
+}
+
 /// Names a key by its type and its end, which is usually its comment.
 pub fn describe_key(line: &str) -> String {
     let Some(key) = PublicKeyLine::parse(line) else {
@@ -76,10 +112,25 @@ pub fn describe_key(line: &str) -> String {
 
 /// Adds `lines` to the file that sshd reads now.
 pub(crate) fn authorize(root: &Sysroot, lines: &str) -> Result<()> {
-    let file = active_file(root);
+    edit(root, active_file(root), |text| {
+        ssh_keys::merge_authorized_keys(text, lines)
+    })
+}
+
+/// Removes `keys` from the cluster's file, and from root's own if that has taken the link's place.
+/// Proxmox VE merges the two when it starts.
+pub(crate) fn revoke(root: &Sysroot, keys: &[String]) -> Result<()> {
+    for file in [pmxcfs::AUTHORIZED_KEYS, active_file(root)] {
+        edit(root, file, |text| without_keys(text, keys))?;
+    }
+    // While pmxcfs is down, the cluster's file looks empty.
+    pmxcfs::require_mounted(root)
+}
+
+fn edit(root: &Sysroot, file: &str, change: impl Fn(&str) -> String) -> Result<()> {
     let path = root.path(file);
     let current = files::read_editable(&path)?.unwrap_or_default();
-    let text = ssh_keys::merge_authorized_keys(&current, lines);
+    let text = change(&current);
     if text == current {
         return Ok(());
     }
@@ -173,6 +224,27 @@ mod tests {
         let old = ["ssh-rsa DELETED with another comment".to_owned()];
         let new = ["LIMITED", "OFF", "DELETED", "NEW"].map(|key| format!("ssh-rsa {key} a"));
         assert_eq!(missing_keys(&root, &old, &new).unwrap(), ["ssh-rsa NEW a"]);
+    }
+
+    #[test]
+    fn only_keys_of_neither_the_site_nor_a_node_are_listed() {
+        let tree = Tree::from_text("/root/.ssh/\n/var/lib/cias/\n");
+        let root = tree.root();
+        let peer = peers::ClusterPeer {
+            name: "b".to_owned(),
+            address: [10, 0, 0, 2].into(),
+            keys: Some(NodeSshKeys {
+                root: "ssh-rsa NODE".to_owned(),
+                host: Vec::new(),
+            }),
+            in_maintenance: false,
+        };
+        peers::save(&root, &[peer]).unwrap();
+        let keys = "ssh-rsa NODE root@b\nno-pty ssh-rsa SITE\n# ssh-rsa OFF\nssh-rsa OTHER root@b";
+        authorize(&root, keys).unwrap();
+
+        let found = keys_outside_site(&root, &["ssh-rsa SITE anna".to_owned()]).unwrap();
+        assert_eq!(found, ["ssh-rsa OTHER root@b"]);
     }
 
     #[test]

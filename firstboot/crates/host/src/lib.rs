@@ -29,6 +29,7 @@ pub mod quote;
 pub mod random;
 pub mod render;
 pub mod runner;
+pub mod shadow;
 pub mod signed_channel;
 pub mod ssh_keys;
 pub mod startup;

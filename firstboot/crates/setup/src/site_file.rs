@@ -6,7 +6,8 @@ use std::fmt;
 
 use anyhow::Result;
 use cias_cluster::site_file::fetch::{self, SiteUpdate};
-use cias_cluster::site_file::{self, PREVIOUS_SITE_FILE, changes};
+use cias_cluster::site_file::logins::LoginChanges;
+use cias_cluster::site_file::{self, PREVIOUS_SITE_FILE, changes, new_defaults};
 use cias_cluster::{enrol, last_cluster};
 use cias_host::outcome::ErrorClass;
 use cias_host::system::{Sysroot, System};
@@ -86,7 +87,10 @@ impl Step for TakeSiteFile {
     fn check(&self, system: &System) -> Result<StepFinding> {
         let root = &system.root;
         if last_cluster::read(root).is_none() || !site_file::is_behind(root, &self.node_name)? {
-            return Ok(StepFinding::done());
+            let mut finding = new_defaults::check(root)?;
+            let logins = LoginChanges::left_undone(root)?;
+            finding.todo.extend(logins.describe());
+            return Ok(finding);
         }
 
         match fetch::find_update(system, &self.node_name) {
@@ -110,14 +114,16 @@ impl Step for TakeSiteFile {
         let is_behind = site_file::is_behind(root, &self.node_name)?;
         let Some(update) = self.update.get().filter(|_| is_behind) else {
             site_file::confirm(root, &self.node_name)?;
+            LoginChanges::left_undone(root)?.apply(root)?;
+            if new_defaults::take(system)? {
+                return Err(begin_again());
+            }
             return Ok(Vec::new());
         };
 
         // At boot, Proxmox VE rewrites the cluster's keys as soon as it has quorum. A node that was
-        // off may do that from its old copy, and so drop a key that was added meanwhile.
-        if !site_file::is_newcomer(root)? {
-            site_file::authorize_new_keys(root, &update.text)?;
-        }
+        // off may do that from its old copy, and so undo what was added or revoked meanwhile.
+        site_file::update_logins(root, &update.text)?;
 
         // The copy of the old file must not hold the join key.
         enrol::remove_join_key(system)?;
@@ -130,10 +136,16 @@ impl Step for TakeSiteFile {
         for line in changes::delayed_effects(&update.changed_keys.iter().cloned().collect()) {
             log::warn!("{line}");
         }
-        Err(ErrorClass::TryLater
-            .error("the stage begins again")
-            .context(SiteFileReplaced))
+
+        // A run begins its stage again only once.
+        new_defaults::take(system)?;
+        Err(begin_again())
     }
+}
+
+fn begin_again() -> anyhow::Error {
+    let error = ErrorClass::TryLater.error("the stage begins again");
+    error.context(SiteFileReplaced)
 }
 
 fn describe(update: &SiteUpdate) -> String {

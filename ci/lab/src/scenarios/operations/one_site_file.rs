@@ -1,7 +1,8 @@
-//! A node that was off, and a server from older media, get the cluster's site file. The
-//! administrator's changes to a storage and a backup job outlast that.
+//! A node that was off, and a server from older media, get the cluster's site file, with its keys
+//! and its password. The administrator's own key, and changes to a storage and a backup job, outlast
+//! that.
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use toml_edit::value;
 
 use crate::rack::Rack;
@@ -12,6 +13,8 @@ const NEW_MAIL: &str = "new@example.com";
 const LOG_IN_WITH_NEW_KEY: &str = "ssh -F /dev/null -i /root/new-key -o IdentitiesOnly=yes -o BatchMode=yes \
     -o StrictHostKeyChecking=no -o UserKnownHostsFile=/dev/null";
 
+const ADD_OWN_KEY: &str = "ssh-keygen -q -t ecdsa -N '' -C by-hand -f /root/own-key && cat /root/own-key.pub >>/etc/pve/priv/authorized_keys";
+
 /// Takes the backups away from `a_mfs`, on either platform.
 const MOVE_BACKUPS: &str = "pvesm set a_mfs -content images,iso && cd /etc/pve && for file in $(grep -ls a_mfs vzdump.cron jobs.cfg); do \
     sed s/a_mfs/mfs-backup/ $file >/root/jobs && cat /root/jobs >$file; done";
@@ -21,7 +24,17 @@ const BACKUPS_ARE_MOVED: &str = "cd /etc/pve && grep -qs mfs-backup vzdump.cron 
 
 pub(super) fn run(rack: &mut Rack) -> Result<()> {
     rack.servers[0].run(MOVE_BACKUPS)?;
-    apply_without_third_node(rack)?;
+    let old_key = std::fs::read_to_string(rack.authorize_site_key()?.key.with_extension("pub"))?;
+    rack.servers[0].run(ADD_OWN_KEY)?;
+    let new_hash = rack.servers[0].run("openssl passwd -6 another")?;
+    let has_new_logins = format!(
+        "grep -F 'root:{new_hash}:' /etc/shadow && grep by-hand /root/.ssh/authorized_keys && ! grep -F '{}' /root/.ssh/authorized_keys",
+        old_key.trim()
+    );
+
+    apply_without_third_node(rack, &new_hash)?;
+    rack.servers[0].run(&has_new_logins)?;
+    rack.servers[1].run(&has_new_logins)?;
     rack.servers[0].run(&format!("{LOG_IN_WITH_NEW_KEY} 10.254.1.1 true"))?;
 
     let has_new_site = format!("grep -F {NEW_MAIL} /etc/cias/site.toml");
@@ -30,10 +43,17 @@ pub(super) fn run(rack: &mut Rack) -> Result<()> {
     rack.wait_until_joined(3)?;
     rack.servers[0].run(&format!("{LOG_IN_WITH_NEW_KEY} 10.254.1.2 true"))?;
 
-    rack.add_server()?.power_on()?;
+    rack.servers[2].run(&has_new_logins)?;
+
+    // The installer would have put the key of the media there.
+    let newcomer = rack.add_server()?;
+    newcomer.write_file("/root/.ssh/authorized_keys", 0o600, &old_key)?;
+    newcomer.power_on()?;
     rack.wait_on(3, &format!("{has_new_site} && cias run"))?;
     rack.servers[3].run("cmp -n 16M /dev/xvdb /dev/zero")?;
     rack.servers[3].run(BACKUPS_ARE_MOVED)?;
+    rack.servers[3].run(&has_new_logins)?;
+    rack.wait_on(0, "[ $(cias doctor --patient | grep 'can log in as root' | tee /dev/stderr | sed 's/.*by-hand.*/ours/') = ours ]")?;
 
     rack.servers[3].run(&format!(
         "sed -i s/{NEW_MAIL}/own@example.com/ /etc/cias/site.toml"
@@ -44,15 +64,13 @@ pub(super) fn run(rack: &mut Rack) -> Result<()> {
     )
 }
 
-fn apply_without_third_node(rack: &Rack) -> Result<()> {
+fn apply_without_third_node(rack: &Rack, password_hash: &str) -> Result<()> {
     let mut site = rack.site.clone();
     site["site"]["mail"] = value(NEW_MAIL);
     let key = rack.servers[0]
         .run("ssh-keygen -q -t ecdsa -b 521 -N '' -f /root/new-key && cat /root/new-key.pub")?;
-    let keys = site["site"]["ssh_keys"]
-        .as_array_mut()
-        .context("the lab's site has no keys")?;
-    keys.push(key.trim());
+    site["site"]["ssh_keys"] = value(toml_edit::Array::from_iter([key.trim()]));
+    site["site"]["root_password_hash"] = value(password_hash);
     site["disks"]["enable"] = value(false);
     rack.servers[0].write_file("/root/new.toml", 0o600, site.to_string())?;
     site["network"]["witness"] = value("10.254.0.77");

@@ -6,20 +6,22 @@
 
 pub mod changes;
 pub mod fetch;
+pub mod logins;
 pub mod merge;
+pub mod new_defaults;
 
 use std::time::Duration;
 
 use anyhow::Result;
 use cias_host::files;
 use cias_host::system::{Sysroot, System};
+use cias_platform::cluster::liveness;
 use cias_platform::cluster::members::Members;
-use cias_platform::cluster::{durability, liveness};
 use cias_platform::pmxcfs;
 use cias_site::{Site, installed};
 
+use self::logins::LoginChanges;
 use crate::last_cluster::{self, MEMBER_OF_FILE};
-use crate::root_keys;
 
 /// Each node's file before the last change.
 pub const PREVIOUS_SITE_FILE: &str = "/etc/cias/site.toml.before";
@@ -95,21 +97,9 @@ pub fn parse(root: &Sysroot, text: &str) -> Result<Site> {
     Ok(loaded?.site)
 }
 
-/// Lets the SSH keys log in that `text` adds to this node's site file. This comes before
-/// [`replace`], because only the old file shows which keys are new.
-pub fn authorize_new_keys(root: &Sysroot, text: &str) -> Result<()> {
-    let old = installed::load(root)?.site.ssh_keys;
-    let new = parse(root, text)?.site.ssh_keys;
-    let added = root_keys::missing_keys(root, &old, &new)?;
-    if added.is_empty() {
-        return Ok(());
-    }
-
-    for key in added {
-        root_keys::authorize(root, key)?;
-        log::info!("{} may now log in as root", root_keys::describe_key(key));
-    }
-    durability::sync_pmxcfs(root)
+/// Gives root the keys and the password of `text`. This comes before [`replace`].
+pub fn update_logins(root: &Sysroot, text: &str) -> Result<()> {
+    LoginChanges::brought_by(root, &parse(root, text)?)?.apply(root)
 }
 
 /// Makes `text` this node's site file, and keeps the old one. Returns whether they differ.
@@ -121,7 +111,9 @@ pub fn replace(root: &Sysroot, text: &str) -> Result<bool> {
 
     parse(root, text)?;
     files::copy(&path, &root.path(PREVIOUS_SITE_FILE))?;
-    files::write_if_changed(&path, text, 0o600)
+    let has_changed = files::write_if_changed(&path, text, 0o600)?;
+    new_defaults::remove_marker(root, text)?;
+    Ok(has_changed)
 }
 
 #[cfg(test)]

@@ -1,12 +1,15 @@
-//! Says where the administrator's own choices leave flushed writes unprotected.
+//! Says where the administrator's own choices leave flushed writes unprotected, or let others in.
 //! These are no faults, so they cause no mail and leave the exit code alone.
 
 use std::path::Path;
 
+use cias_cluster::root_keys::{self, ROOT_AUTHORIZED_KEYS};
 use cias_host::system::Sysroot;
+use cias_host::text::line;
 use cias_host::wait::within;
 use cias_platform::guests::config::GuestConfig;
 use cias_platform::storage::MOOSEFS_MOUNT_POINT;
+use cias_site::installed;
 use cias_storage::moosefs::detect::{self, MooseFsOrigin};
 use cias_storage::moosefs::file_users;
 use cias_storage::recovery::settings::RecoveryRecord;
@@ -14,7 +17,28 @@ use cias_storage::recovery::settings::RecoveryRecord;
 use crate::probes::Pace;
 
 pub(super) fn collect(root: &Sysroot, pace: Pace) -> Vec<String> {
-    [unprotected_writes(root, pace), kept_chunks(root, pace)].concat()
+    [
+        unprotected_writes(root, pace),
+        kept_chunks(root, pace),
+        keys_outside_site(root, pace),
+    ]
+    .concat()
+}
+
+fn keys_outside_site(root: &Sysroot, pace: Pace) -> Vec<String> {
+    let root = root.clone();
+    let read = move || root_keys::keys_outside_site(&root, &installed::load(&root)?.site.ssh_keys);
+    let describe = |key: &String| {
+        format!(
+            "{} can log in as root, but is not in site.ssh_keys: add it there, or delete it from {ROOT_AUTHORIZED_KEYS}",
+            line(&root_keys::describe_key(key))
+        )
+    };
+    match within(pace.response_timeout() / 5, read) {
+        Some(Ok(keys)) => keys.iter().map(describe).collect(),
+        // An `/etc/pve` that fails or hangs is a finding.
+        _ => Vec::new(),
+    }
 }
 
 /// A note until the administrator has accepted a recovery.

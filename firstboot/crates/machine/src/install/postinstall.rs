@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use cias_host::files;
-use cias_host::outcome::ErrorClass;
 use cias_host::runner::{Command, Runner};
+use cias_host::shadow::{SHADOW_FILE, with_root_hash};
 use cias_host::system::Sysroot;
 use cias_platform::{Platform, init, installer};
 use cias_site::gateway::{ARCHIVE_EXTENSIONS, ARCHIVE_ON_MEDIA, ARCHIVE_ON_NODE};
@@ -79,13 +79,13 @@ pub fn postinstall(options: &PostinstallOptions, runner: &dyn Runner) -> Result<
     let (payload, site) = read_site_region(&options.region)?;
     let in_target = |path: &str| options.target.join(path.trim_start_matches('/'));
 
-    let shadow = in_target("/etc/shadow");
+    let shadow = in_target(SHADOW_FILE);
     let text = std::fs::read_to_string(&shadow)
         .with_context(|| format!("reading {}", shadow.display()))?;
-    files::rewrite(
-        &shadow,
-        with_root_hash(&text, &site.site.root_password_hash)?,
+    let text = with_root_hash(&text, &site.site.root_password_hash).context(
+        "found no root in /etc/shadow of the target: Proxmox's installation is not complete",
     )?;
+    files::rewrite(&shadow, text)?;
 
     if !site.site.ssh_keys.is_empty() {
         files::create_dir(&in_target("/root/.ssh"), 0o700)?;
@@ -178,27 +178,6 @@ fn copy_log(log: &Path, copy: &Path) -> Result<()> {
     files::write(copy, files::read(log)?, 0o600)
 }
 
-/// `/etc/shadow` with root's password hash replaced; every other field and line stays.
-fn with_root_hash(shadow: &str, hash: &str) -> Result<String> {
-    let mut has_root = false;
-    let mut lines = Vec::new();
-    for line in shadow.lines() {
-        if let ["root", _, other_fields @ ..] = line.split(':').collect::<Vec<_>>().as_slice() {
-            has_root = true;
-            lines.push(format!("root:{hash}:{}", other_fields.join(":")));
-        } else {
-            lines.push(line.to_owned());
-        }
-    }
-
-    if !has_root {
-        return Err(ErrorClass::Failed.error(
-            "found no root in /etc/shadow of the target: Proxmox's installation is not complete",
-        ));
-    }
-    Ok(lines.join("\n") + "\n")
-}
-
 #[cfg(test)]
 mod tests {
     use std::os::unix::fs::PermissionsExt;
@@ -207,15 +186,6 @@ mod tests {
     use cias_site::region::RegionPayload;
 
     use super::*;
-
-    #[test]
-    fn only_roots_hash_changes() {
-        let shadow = "root:*:16139:0:99999:7:::\ndaemon:*:16139:0:99999:7:::\nroot2:x:1::::::\n";
-        let wanted =
-            "root:$6$s$h:16139:0:99999:7:::\ndaemon:*:16139:0:99999:7:::\nroot2:x:1::::::\n";
-        assert_eq!(with_root_hash(shadow, "$6$s$h").unwrap(), wanted);
-        assert!(with_root_hash("daemon:*:1::::::\n", "x").is_err());
-    }
 
     #[test]
     fn the_gateways_archive_is_kept_with_its_extension_if_the_install_media_have_one() {

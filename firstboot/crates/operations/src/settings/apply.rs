@@ -9,6 +9,7 @@ use cias_cluster::networks;
 use cias_cluster::peers::{self, ClusterPeer};
 use cias_cluster::root_keys::{self, ROOT_AUTHORIZED_KEYS};
 use cias_cluster::site_file::changes::{changed_keys, delayed_effects, require_same_role};
+use cias_cluster::site_file::logins::LoginChanges;
 use cias_cluster::site_file::{self, PREVIOUS_SITE_FILE};
 use cias_guests::gateway;
 use cias_host::interfaces;
@@ -50,8 +51,18 @@ pub fn run(
     for warning in &loaded.warnings {
         log::warn!("{warning}");
     }
-    let text = loaded.text;
-    let text = site_copy::without_key(&text).unwrap_or(text);
+    // A node of 0.5.0 may get the file: now, when it joins, or after `cias upgrade --back`.
+    let text = cias_site::former_defaults::for_both_releases(&loaded.text)?;
+    apply_text(local_node, &text, confirmation)
+}
+
+/// Applies a site file that holds its secrets and its hooks' files.
+pub(crate) fn apply_text(
+    local_node: &LocalNode,
+    text: &str,
+    confirmation: Confirmation,
+) -> Result<OperationReport> {
+    let text = site_copy::without_key(text).unwrap_or_else(|| text.to_owned());
     let _lock = local_node.lock_operations()?;
     let (members, absent): (Vec<_>, Vec<_>) = local_node
         .refresh_peers()?
@@ -80,6 +91,7 @@ pub fn run(
     let site = site_file::parse(local_node.root, &text)?;
     let closes_storage = changed_keys.contains("moosefs.closed") && site.moosefs.is_closed();
     if closes_storage {
+        crate::upgrades::finish::require_no_outside_mount(local_node.root, &site)?;
         plan.follow_ups.push(
             "the firewall closes at once, and mounts need a password once every node has mounted again: `cias doctor` names those that are left".to_owned(),
         );
@@ -102,6 +114,7 @@ pub fn run(
     // With two virtual router IDs on the wire, two nodes would hold the VIP. So a new ID takes
     // effect only after keepalived has stopped on all nodes but the Master.
     let changes_vrid = changed_keys.contains(VRID_KEY);
+    local_node.record_begin()?;
     for peer in &members {
         log::info!("{} gets the file", peer.name);
         let update_node = || {
@@ -184,9 +197,10 @@ pub(crate) fn compare_site_file(local_node: &LocalNode, text: &str) -> Result<Si
     if !current.moosefs.is_closed() {
         let blocked = noexec::describe_blocked_guests(root, &new)?;
         if !blocked.is_empty() {
-            return Err(
-                ErrorClass::Refused.error(format!("moosefs.closed: {}", blocked.join("; ")))
-            );
+            return Err(ErrorClass::Refused.error(format!(
+                "{}; or keep the storage open with moosefs.closed = false",
+                blocked.join("; ")
+            )));
         }
     }
     if current.gateway.is_none() && new.gateway.is_some() {
@@ -205,13 +219,7 @@ pub(crate) fn compare_site_file(local_node: &LocalNode, text: &str) -> Result<Si
 
     let state = journal::read(root)?.unwrap_or_default();
     let steps = provision::steps(&new, &state, MasterRole::of(local_node.root, state.role));
-    let mut todo = Vec::new();
-    for key in root_keys::missing_keys(root, &current.site.ssh_keys, &new.site.ssh_keys)? {
-        todo.push(format!(
-            "let {} log in as root",
-            root_keys::describe_key(key)
-        ));
-    }
+    let mut todo = LoginChanges::brought_by(root, &new)?.describe();
     for step in steps {
         todo.extend(step.check(local_node.system)?.todo);
     }
@@ -229,7 +237,7 @@ pub(crate) fn install_site_file(local_node: &LocalNode, text: &str) -> Result<()
         definitions::step::create_records(root, &local_node.site)?;
     }
 
-    site_file::authorize_new_keys(root, text)?;
+    site_file::update_logins(root, text)?;
     local_node.restart_daemons_after(|| {
         let has_changed = site_file::replace(root, text)?;
         site_file::confirm(root, &local_node.identity.name)?;
@@ -237,11 +245,11 @@ pub(crate) fn install_site_file(local_node: &LocalNode, text: &str) -> Result<()
     })
 }
 
-/// Stops keepalived until the next `cias run`, unless this node holds the VIP.
+/// Stops keepalived for a change of the VRRP settings, unless this node holds the VIP.
 pub(crate) fn stop_keepalived_unless_master(local_node: &LocalNode) -> Result<()> {
     if interfaces::has_address(local_node.site.network.vip)? {
         Ok(())
     } else {
-        keepalived::service::stop_keepalived(local_node.system)
+        keepalived::suspension::suspend(local_node.system)
     }
 }
