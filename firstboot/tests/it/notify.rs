@@ -95,7 +95,18 @@ fn queued_mails(node: &Node) -> usize {
         .count()
 }
 
-const ACCEPTING_SENDMAIL: &str = "/bin/cat >> $ROOT/mails";
+/// A stand-in that keeps each mail, and logs as postfix does once the relay has given `$answer`.
+macro_rules! sendmail {
+    ($answer:literal) => {
+        concat!(
+            "IFS= read -r first; { echo \"$first\"; /bin/cat; } >> $ROOT/mails; /bin/mkdir -p $ROOT/var/log\n",
+            "printf 'n postfix/cleanup[6]: A1: message-id=%s\\nn postfix/smtp[7]: A1: to=<a@b.c>, status=%s\\n' ",
+            "\"${first#Message-ID: }\" '", $answer, "' >> $ROOT/var/log/mail.log"
+        )
+    };
+}
+
+pub const ACCEPTING_SENDMAIL: &str = sendmail!("sent (250 2.0.0 Ok)");
 
 fn next_request(requests: &Receiver<Request>) -> Request {
     requests.recv_timeout(Duration::from_mins(1)).unwrap()
@@ -142,7 +153,7 @@ fn a_test_notification_is_sent_by_mail_and_webhook() {
     assert_eq!(
         stdout,
         format!(
-            "mail to alarm@example.com: taken by sendmail; `mailq` shows whether it has left this node\n\
+            "mail to alarm@example.com: taken: 250 2.0.0 Ok\n\
              webhook to http://127.0.0.1:{port}/...: taken\n"
         )
     );
@@ -245,6 +256,31 @@ fn a_failed_test_notification_names_the_channel_and_whether_a_retry_may_help() {
 }
 
 #[test]
+fn a_test_mail_has_the_relays_answer_and_only_its_delivery_ends_a_refusal() {
+    let node = Node::new("fresh-node", PINNED_FOUNDER);
+    node.put("run/cias/status-page/other", "");
+    let refusal = node.path("run/cias/status-page/mail-refused");
+    for (sendmail, code, wanted) in [
+        (
+            sendmail!("bounced (553 not your sender)"),
+            1,
+            "NOT taken: 553 not your sender; set notify.from",
+        ),
+        (
+            sendmail!("deferred (Server certificate not verified)"),
+            6,
+            "or set notify.relay_fingerprint",
+        ),
+        (ACCEPTING_SENDMAIL, 0, ": taken: 250 2.0.0 Ok"),
+    ] {
+        node.stub("sendmail", Some(sendmail));
+        let (stdout, _) = node.assert_exit(code, &["notify", "test"]);
+        assert!(stdout.contains(wanted), "{stdout}");
+        assert_eq!(refusal.exists(), code != 0, "{stdout}");
+    }
+}
+
+#[test]
 fn a_failed_step_is_reported_once_and_an_undelivered_mail_is_queued() {
     let (port, requests) = webhook(&["200 OK"]);
     let node = founder_with_webhook(port, "echo full >&2; exit 75");
@@ -332,7 +368,7 @@ fn the_first_boot_configures_the_relay_in_postfix_once() {
 
     let main = node.read("etc/postfix/main.cf");
     assert!(
-        main.contains("relayhost = [mail.example.com]:587\nsmtp_tls_security_level = encrypt\n"),
+        main.contains("relayhost = [mail.example.com]:587\nsmtp_tls_security_level = secure\n"),
         "{main}"
     );
     assert_eq!(

@@ -10,19 +10,15 @@ use anyhow::Result;
 use cias_host::runner::Command;
 use cias_host::system::{Sysroot, System};
 use cias_host::{files, logging};
-use cias_platform::init;
 use cias_site::Site;
 use cias_status_page::readings::READINGS_DIR;
 
-use crate::{NotifyChannel, SendOutcome, mail, queue};
+use crate::{NotifyChannel, SendOutcome, mail, mail_log, queue};
 
 const POSTFIX_SPOOL: &str = "/var/spool/postfix";
 
 /// postfix makes a queue file executable once it is complete.
 const COMPLETE_MAIL_BIT: u32 = 0o100;
-
-/// Where postfix logs without systemd.
-const MAIL_LOG: &str = "/var/log/mail.log";
 
 /// The headers and the first lines of a message fit into this. Other programs' mails may be large.
 const MESSAGE_HEAD_BYTES: u64 = 64 << 10;
@@ -131,25 +127,12 @@ pub fn was_refused(root: &Sysroot, channel: NotifyChannel) -> bool {
     root.exists(&refusal_marker(channel))
 }
 
-/// Records a refusal if the last mail to the administrator has bounced. Such a mail leaves postfix's
-/// queue like one that was sent, so only the log tells. Without a log, nothing is recorded.
-pub(crate) fn record_bounce(system: &System, site: &Site) {
-    let root = &system.root;
-    let log = match init::of(root).print_log() {
-        Some(command) => system.runner.run(&command).map(|output| output.stdout),
-        None => root.read_text(MAIL_LOG),
-    };
-    let log = log.unwrap_or_default();
-
-    let recipient = format!("to=<{}>, ", mail::recipient(site));
-    let last_delivery = log.lines().rfind(|line| line.contains(&recipient));
-    if let Some(line) = last_delivery.filter(|line| line.contains(" status=bounced ")) {
-        record_outcome(
-            root,
-            NotifyChannel::Mail,
-            &SendOutcome::PermanentFailure(line.to_owned()),
-        );
-    }
+/// Records the outcome of the last mail to the administrator, which has just left postfix's queue.
+/// Without a log, it counts as sent.
+pub(crate) fn record_last_mail(system: &System, site: &Site) {
+    let outcome = mail_log::last_outcome(system, mail::recipient(site));
+    let outcome = outcome.unwrap_or(SendOutcome::Accepted);
+    record_outcome(&system.root, NotifyChannel::Mail, &outcome);
 }
 
 pub(crate) fn record_outcome(root: &Sysroot, channel: NotifyChannel, outcome: &SendOutcome) {

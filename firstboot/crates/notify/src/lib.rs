@@ -11,6 +11,7 @@ pub mod backlog;
 pub mod event;
 mod held;
 pub mod mail;
+mod mail_log;
 pub mod maincf;
 pub mod queue;
 pub mod relay;
@@ -129,7 +130,10 @@ impl NotifyChannel {
                 webhook::post(system, site.notify.webhook.as_ref()?, format, event)
             }
         };
-        backlog::record_outcome(&system.root, self, &outcome);
+        // That sendmail has queued a mail does not show that the relay accepts it.
+        if self == Self::Webhook || outcome != SendOutcome::Accepted {
+            backlog::record_outcome(&system.root, self, &outcome);
+        }
         Some(outcome)
     }
 }
@@ -331,6 +335,21 @@ mod tests {
             "{names:?}"
         );
         assert!(!log.contains("T0KEN"), "{log}");
+    }
+
+    #[test]
+    fn a_mail_that_is_only_queued_ends_no_refusal() {
+        let tree = Tree::from_text("/run/cias/status-page/mail-refused = x\n");
+        let fake = Fake::default();
+        let system = fake.on(tree.root());
+        let site = example_site();
+        send_event(
+            &system,
+            &site,
+            Event::test(&site, &local_node(&system.root)),
+        );
+        assert_eq!(fake.lines(), ["sendmail -t -oi"]);
+        assert!(backlog::was_refused(&system.root, NotifyChannel::Mail));
     }
 
     #[test]

@@ -2,13 +2,16 @@
 
 use std::time::Duration;
 
+use anyhow::Result;
 use cias_host::runner::Command;
 use cias_host::system::System;
 use cias_host::text::{line, lines};
+use cias_host::{hex, random};
 use cias_site::Site;
 
 use crate::SendOutcome;
 use crate::event::Event;
+use crate::mail_log::{self, DeliveryAttempt};
 
 /// sendmail only queues the mail, which is quick.
 const SENDMAIL_TIMEOUT: Duration = Duration::from_secs(20);
@@ -22,7 +25,29 @@ pub fn recipient(site: &Site) -> &str {
 
 /// Sends the event as a mail of the node `from`.
 pub(crate) fn send(system: &System, site: &Site, from: &str, event: &Event) -> SendOutcome {
+    submit(
+        system,
+        format_mail(site, from, &event.subject, &event.mail_body()),
+    )
+}
+
+/// Like [`send`], but waits for the answer of the relay, or of the recipient's server.
+pub(crate) fn deliver(
+    system: &System,
+    site: &Site,
+    from: &str,
+    event: &Event,
+) -> Result<DeliveryAttempt> {
+    let unique = hex::encode(random::bytes::<12>()?);
+    let id = format!("<{unique}@{}>", header_value(&site.site.domain));
     let message = format_mail(site, from, &event.subject, &event.mail_body());
+    match submit(system, format!("Message-ID: {id}\n{message}")) {
+        SendOutcome::Accepted => mail_log::wait_for_attempt(system, &id),
+        outcome => Ok(DeliveryAttempt::without_answer(outcome)),
+    }
+}
+
+fn submit(system: &System, message: String) -> SendOutcome {
     let command = Command::new("sendmail")
         .args(["-t", "-oi"])
         .stdin(message)

@@ -1,18 +1,23 @@
-//! The step *send mail through the site's relay*: the relay in postfix's `main.cf`, and its
-//! password in a table of its own.
+//! The step *send mail through the site's relay*: the relay and the sender in postfix's `main.cf`,
+//! and the relay's password in a table of its own.
 //!
-//! Only the settings that follow from `notify.relay*` are compared and changed. Without
-//! `notify.relay` there is no such step.
+//! Only the settings that follow from `notify.relay*` and `notify.from` are compared and changed.
+//! Without these keys there is no such step.
+
+mod trust;
+
+use std::cell::OnceCell;
 
 use anyhow::{Context, Result};
 use cias_host::files;
 use cias_host::runner::Command;
 use cias_host::system::{Sysroot, System};
 use cias_platform::init;
-use cias_site::Site;
+use cias_site::{NotifyConfig, Site, values};
 use cias_state::step::{Step, StepFinding};
 use cias_state::{owned_file, runtime};
 
+use self::trust::{RelayTrust, SECURITY_LEVEL};
 use crate::maincf;
 
 const MAIN_CF: &str = "/etc/postfix/main.cf";
@@ -34,8 +39,16 @@ const RELOAD_PENDING_MARKER: &str = "/run/cias/postfix-unread";
 /// Where SASL's mechanism PLAIN (`libplain.so`) is, with and without wheezy's multiarch directory.
 const SASL_PLUGIN_DIRS: [&str; 2] = ["/usr/lib/x86_64-linux-gnu/sasl2", "/usr/lib/sasl2"];
 
+/// Rewrites the sender of each mail, in its envelope and its header.
+const SENDER_SETTING: &str = "sender_canonical_maps";
+
+/// Our table is set through a parameter of our own, which tells it from an administrator's.
+const SENDER_MAP_REFERENCE: &str = "$cias_sender_map";
+
 pub struct MailRelayStep {
-    settings: Vec<(&'static str, String)>,
+    notify: NotifyConfig,
+    /// Found once, because that may take a connection to the relay.
+    trust: OnceCell<RelayTrust>,
     /// The table's text, if the relay wants a password.
     password_table: Option<String>,
 }
@@ -60,25 +73,49 @@ impl RelayAction {
 }
 
 impl MailRelayStep {
-    /// `None` if the site has no relay.
+    /// `None` if the site has neither a relay nor a sender.
     pub fn new(site: &Site) -> Option<Self> {
         let notify = &site.notify;
-        // The brackets keep postfix from looking up MX records.
-        let relay = format!("[{}]:{}", notify.relay.as_ref()?, notify.relay_port);
-        let level = if notify.relay_tls == "required" {
-            "encrypt"
-        } else {
-            &notify.relay_tls
-        };
-        let mut settings = vec![
-            ("relayhost", relay.clone()),
-            ("smtp_tls_security_level", level.to_owned()),
-        ];
+        if notify.relay.is_none() && notify.from.is_none() {
+            return None;
+        }
 
-        let mut table = None;
-        if let Some(user) = &notify.relay_user
+        let mut password_table = None;
+        if let Some(relay) = relayhost(notify)
+            && let Some(user) = &notify.relay_user
             && let Some(password) = &site.secrets.relay_password
         {
+            password_table = Some(format!("{relay} {user}:{password}\n"));
+        }
+        Some(Self {
+            notify: notify.clone(),
+            trust: OnceCell::new(),
+            password_table,
+        })
+    }
+
+    fn relay_settings(&self, system: &System, text: &str) -> Vec<(&'static str, String)> {
+        let notify = &self.notify;
+        let (Some(host), Some(relay)) = (&notify.relay, relayhost(notify)) else {
+            return Vec::new();
+        };
+        let is_known_relay = maincf::value(text, "relayhost").as_ref() == Some(&relay);
+        let mut settings = vec![("relayhost", relay)];
+
+        if notify.relay_tls == "required" {
+            let trust = self.trust.get_or_init(|| match &notify.relay_fingerprint {
+                Some(fingerprint) => RelayTrust::SiteFingerprint(fingerprint.clone()),
+                None if is_known_relay => {
+                    RelayTrust::of_known_relay(system, text, host, notify.relay_port)
+                }
+                None => RelayTrust::Authorities,
+            });
+            settings.extend(trust.settings(&system.root, text, host));
+        } else {
+            settings.push((SECURITY_LEVEL, notify.relay_tls.clone()));
+        }
+
+        if self.password_table.is_some() {
             settings.extend([
                 ("smtp_sasl_auth_enable", "yes".to_owned()),
                 ("smtp_sasl_password_maps", PASSWORD_MAP.to_owned()),
@@ -86,17 +123,34 @@ impl MailRelayStep {
                 // protects them.
                 ("smtp_sasl_security_options", "noanonymous".to_owned()),
             ]);
-            table = Some(format!("{relay} {user}:{password}\n"));
         }
-        Some(Self {
-            settings,
-            password_table: table,
-        })
+        settings
+    }
+
+    /// A mailbox's relay accepts only the account's own address as the sender.
+    fn sender_settings(&self, text: &str) -> Vec<(&'static str, String)> {
+        let account = self.notify.relay_user.as_ref();
+        let account = account.filter(|user| values::mail(user).is_ok());
+        let sender = self.notify.from.as_ref().or(account);
+        let map = match sender.filter(|_| own_sender_setting(text).is_none()) {
+            Some(sender) => format!("static:{sender}"),
+            None if maincf::value(text, SENDER_SETTING).as_deref()
+                == Some(SENDER_MAP_REFERENCE) =>
+            {
+                String::new()
+            }
+            None => return Vec::new(),
+        };
+        vec![
+            (SENDER_SETTING, SENDER_MAP_REFERENCE.to_owned()),
+            (&SENDER_MAP_REFERENCE[1..], map),
+        ]
     }
 
     /// `main.cf` as it should be.
-    fn wanted_main_cf(&self, text: &str) -> String {
-        let mut settings = self.settings.clone();
+    fn wanted_main_cf(&self, system: &System, text: &str) -> String {
+        let mut settings = self.relay_settings(system, text);
+        settings.extend(self.sender_settings(text));
         // The site file names no user any more: switch authentication off, unless the table is not
         // ours.
         if self.password_table.is_none()
@@ -116,7 +170,8 @@ impl MailRelayStep {
             })
     }
 
-    fn pending_actions(&self, root: &Sysroot, text: &str) -> Vec<RelayAction> {
+    fn pending_actions(&self, system: &System, text: &str) -> Vec<RelayAction> {
+        let root = &system.root;
         let mut actions = Vec::new();
         if self
             .password_table
@@ -125,7 +180,7 @@ impl MailRelayStep {
         {
             actions.push(RelayAction::WriteTable);
         }
-        if self.wanted_main_cf(text) != text {
+        if self.wanted_main_cf(system, text) != text {
             actions.push(RelayAction::WriteMain);
         }
         if self.password_table.is_none() && root.exists(PASSWORD_TABLE) {
@@ -155,7 +210,7 @@ impl MailRelayStep {
             ),
             RelayAction::WriteMain => {
                 owned_file::keep_copy(root, MAIN_CF, "last")?;
-                let wanted = self.wanted_main_cf(&root.read_text(MAIN_CF)?);
+                let wanted = self.wanted_main_cf(system, &root.read_text(MAIN_CF)?);
                 files::rewrite(&root.path(MAIN_CF), files::encode_lossless(&wanted))
             }
             RelayAction::RemoveTable => files::remove(&root.path(PASSWORD_TABLE)),
@@ -166,8 +221,15 @@ impl MailRelayStep {
         }
     }
 
-    fn warnings(&self, root: &Sysroot) -> Vec<String> {
-        let mut warnings = Vec::new();
+    fn warnings(&self, root: &Sysroot, text: &str) -> Vec<String> {
+        let mut warnings = Vec::from_iter(self.trust.get().and_then(RelayTrust::warning));
+        if self.notify.from.is_some()
+            && let Some(setting) = own_sender_setting(text)
+        {
+            warnings.push(format!(
+                "notify.from is not applied, because {setting} in {MAIN_CF} rewrites senders too: remove one of them"
+            ));
+        }
         if !root.is_process_running(PID_FILE, "master") {
             warnings.push(format!(
                 "postfix is not running according to {PID_FILE}, so mails wait in its queue: {}, \
@@ -196,6 +258,25 @@ impl MailRelayStep {
     }
 }
 
+/// The brackets keep postfix from looking up MX records.
+fn relayhost(notify: &NotifyConfig) -> Option<String> {
+    Some(format!(
+        "[{}]:{}",
+        notify.relay.as_ref()?,
+        notify.relay_port
+    ))
+}
+
+/// The setting with which an administrator rewrites senders. Ours would override it.
+fn own_sender_setting(text: &str) -> Option<&'static str> {
+    [SENDER_SETTING, "smtp_generic_maps"]
+        .into_iter()
+        .find(|name| {
+            maincf::value(text, name)
+                .is_some_and(|maps| !maps.is_empty() && maps != SENDER_MAP_REFERENCE)
+        })
+}
+
 impl Step for MailRelayStep {
     fn name(&self) -> &'static str {
         "send mail through the site's relay"
@@ -212,15 +293,16 @@ impl Step for MailRelayStep {
             });
         }
 
-        let actions = self.pending_actions(root, &root.read_text(MAIN_CF)?);
+        let text = root.read_text(MAIN_CF)?;
+        let actions = self.pending_actions(system, &text);
         Ok(StepFinding {
             todo: actions.into_iter().map(RelayAction::description).collect(),
-            warnings: self.warnings(root),
+            warnings: self.warnings(root, &text),
         })
     }
 
     fn apply(&self, system: &System) -> Result<Vec<String>> {
-        for action in self.pending_actions(&system.root, &system.root.read_text(MAIN_CF)?) {
+        for action in self.pending_actions(system, &system.root.read_text(MAIN_CF)?) {
             self.apply_action(system, action)
                 .with_context(|| action.description())?;
         }

@@ -8,7 +8,10 @@ use cias_site::values::redacted_url;
 use cias_site::{Site, installed};
 use serde::Serialize;
 
-use crate::{Event, NotifyChannel, SendOutcome, host_name, local_node, mail, with_timestamp};
+use crate::mail_log::DeliveryAttempt;
+use crate::{
+    Event, NotifyChannel, SendOutcome, backlog, host_name, local_node, mail, with_timestamp,
+};
 
 #[derive(Debug, PartialEq, Eq, Serialize)]
 pub struct NotifyTestReport {
@@ -30,18 +33,21 @@ pub struct ChannelResult {
     pub is_temporary: bool,
     /// Why the message was not accepted.
     pub(crate) reason: Option<String>,
+    /// The words with which a mail was accepted.
+    pub(crate) answer: Option<String>,
 }
 
-/// Sends the test message. A failed one is not queued: a test that arrives tomorrow proves nothing.
+/// Sends the test message. We do not queue a failed one: a test that arrives tomorrow proves nothing.
 pub fn send_test_message(root: &Sysroot) -> Result<NotifyTestReport> {
     let site = installed::load(root)?;
+    log::info!("sending, and waiting for the mail server's answer");
     let _muted = cias_host::logging::mute();
     let runner = cias_platform::programs::runner();
     let system = System::new(root.clone(), &runner);
-    Ok(send_on_all_channels(&system, &site))
+    send_on_all_channels(&system, &site)
 }
 
-fn send_on_all_channels(system: &System, site: &Site) -> NotifyTestReport {
+fn send_on_all_channels(system: &System, site: &Site) -> Result<NotifyTestReport> {
     let event = with_timestamp(Event::test(site, &local_node(&system.root)));
     let from = host_name(&system.root);
 
@@ -53,12 +59,25 @@ fn send_on_all_channels(system: &System, site: &Site) -> NotifyTestReport {
                 redacted_url(site.notify.webhook.as_deref().unwrap_or_default())
             }
         };
-        let Some(outcome) = channel.send(system, site, &from, &event) else {
+        let attempt = match channel {
+            NotifyChannel::Mail => Some(mail::deliver(
+                system,
+                site,
+                &from,
+                &event.escaped_for_mail(),
+            )?),
+            NotifyChannel::Webhook => channel
+                .send(system, site, &from, &event)
+                .map(DeliveryAttempt::without_answer),
+        };
+        let Some(DeliveryAttempt { outcome, answer }) = attempt else {
             continue;
         };
+        backlog::record_outcome(&system.root, channel, &outcome);
         results.push(ChannelResult {
             channel,
             to,
+            answer,
             accepted: outcome == SendOutcome::Accepted,
             is_temporary: matches!(outcome, SendOutcome::TemporaryFailure(_)),
             reason: match outcome {
@@ -69,7 +88,19 @@ fn send_on_all_channels(system: &System, site: &Site) -> NotifyTestReport {
             },
         });
     }
-    NotifyTestReport { channels: results }
+    Ok(NotifyTestReport { channels: results })
+}
+
+/// The key of the site that may cure a mail's failure.
+fn remedy(reason: &str) -> &'static str {
+    let reason = reason.to_ascii_lowercase();
+    if reason.contains("certificate") {
+        "; set notify.relay to the name in the relay's certificate, or set notify.relay_fingerprint"
+    } else if reason.contains("sender") {
+        "; set notify.from to an address that the relay accepts"
+    } else {
+        ""
+    }
 }
 
 impl NotifyTestReport {
@@ -101,15 +132,13 @@ impl NotifyTestReport {
     pub fn to_text(&self) -> String {
         let mut text = String::new();
         for result in &self.channels {
-            let outcome = match (result.accepted, result.channel) {
-                (true, NotifyChannel::Mail) => {
-                    "taken by sendmail; `mailq` shows whether it has left this node".to_owned()
+            let outcome = match (&result.reason, &result.answer) {
+                (Some(reason), _) if result.channel == NotifyChannel::Mail => {
+                    format!("NOT taken: {reason}{}", remedy(reason))
                 }
-                (true, NotifyChannel::Webhook) => "taken".to_owned(),
-                (false, _) => format!(
-                    "NOT taken: {}",
-                    result.reason.as_deref().unwrap_or_default()
-                ),
+                (Some(reason), _) => format!("NOT taken: {reason}"),
+                (None, Some(answer)) => format!("taken: {answer}"),
+                (None, None) => "taken".to_owned(),
             };
             let channel = result.channel.as_str();
             // Writing to a string cannot fail.
@@ -138,7 +167,7 @@ mod tests {
             .fails("sendmail", 75, "queue full")
             .fails("wget", 4, "");
         for (fake, class) in [
-            (Fake::default(), None),
+            (Fake::default(), Some(ErrorClass::TryLater)),
             (later, Some(ErrorClass::TryLater)),
             (
                 Fake::default()
@@ -147,7 +176,7 @@ mod tests {
                 Some(ErrorClass::Failed),
             ),
         ] {
-            let tested = send_on_all_channels(&fake.on(tree.root()), &site);
+            let tested = send_on_all_channels(&fake.on(tree.root()), &site).unwrap();
             assert_eq!(
                 tested
                     .ensure_all_accepted()

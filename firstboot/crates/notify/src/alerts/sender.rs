@@ -219,7 +219,7 @@ impl SentMessage {
                 continue;
             }
             if channel == NotifyChannel::Mail {
-                backlog::record_bounce(system, site);
+                backlog::record_last_mail(system, site);
             }
             if !backlog::was_refused(root, channel) {
                 self.delivery = Delivery::Left;

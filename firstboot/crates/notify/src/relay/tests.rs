@@ -14,7 +14,7 @@ const STOCK_MAIN_CF: &str = "myhostname=n.example.com\nmydestination = $myhostna
 fn node() -> Tree {
     let tree = Tree::from_text(
         "/usr/sbin/postfix = x\n/usr/lib/x86_64-linux-gnu/sasl2/libplain.so.2 = x\n/var/spool/postfix/pid/master.pid =     77\n\
-         /proc/77/stat = 77 (master) S\n/etc/postfix/main.cf = x\n",
+         /proc/77/stat = 77 (master) S\n/etc/postfix/main.cf = x\n/etc/ssl/certs/ca-certificates.crt = x\n",
     );
     std::fs::write(tree.root().path(MAIN_CF), STOCK_MAIN_CF).unwrap();
     tree
@@ -120,7 +120,8 @@ fn the_password_is_only_in_a_private_file_and_is_removed_with_its_user() {
     let text = main_cf(&tree);
     for line in [
         "relayhost = [mail.example.com]:587",
-        "smtp_tls_security_level = encrypt",
+        "smtp_tls_security_level = secure",
+        "smtp_tls_CAfile = /etc/ssl/certs/ca-certificates.crt",
         "smtp_sasl_auth_enable = yes",
         "smtp_sasl_password_maps = texthash:/etc/postfix/cias-relay",
         "smtp_sasl_security_options = noanonymous",
@@ -234,4 +235,154 @@ fn a_relay_of_the_administrator_is_kept_in_a_copy() {
         tree.root().read_text(&format!("{MAIN_CF}.last")).unwrap(),
         own
     );
+}
+
+/// [`site`] with a user, changed by `edit`.
+fn site_with(edit: impl FnOnce(&mut NotifyConfig)) -> Site {
+    let mut site = site(true);
+    edit(&mut site.notify);
+    site
+}
+
+/// The value that postfix uses, after the parameter of our own that it may refer to.
+fn setting(tree: &Tree, name: &str) -> String {
+    let value = maincf::value(&main_cf(tree), name).unwrap_or_default();
+    match value.strip_prefix('$') {
+        Some(parameter) => setting(tree, parameter),
+        None => value,
+    }
+}
+
+/// Applies the step, which must then be done; returns its warnings.
+fn apply_with_warnings(tree: &Tree, fake: &Fake, site: &Site) -> String {
+    let system = fake.on(tree.root());
+    let step = MailRelayStep::new(site).unwrap();
+    step.apply(&system).unwrap();
+    let found = step.check(&system).unwrap();
+    assert!(found.todo.is_empty(), "{found:?}");
+    found.warnings.concat()
+}
+
+/// A node whose relay release 0.5.0 has set up.
+fn upgraded_node() -> Tree {
+    let tree = node();
+    let text = "relayhost = [mail.example.com]:587\nsmtp_tls_security_level = encrypt\n";
+    std::fs::write(tree.root().path(MAIN_CF), text).unwrap();
+    tree
+}
+
+fn relay_showing(verdict: &str, names: &str) -> Fake {
+    let certificate = format!("    {names}\nsha256 Fingerprint=AB:CD\n");
+    Fake::default()
+        .prints(
+            "openssl s_client",
+            &format!("Verify return code: {verdict}\n"),
+        )
+        .prints("openssl x509", &certificate)
+}
+
+#[test]
+fn an_upgrade_pins_only_a_certificate_that_postfix_might_refuse() {
+    for (verdict, names, level) in [
+        (
+            "0 (ok)",
+            "DNS:a.example.com, DNS:mail.example.com",
+            "secure",
+        ),
+        ("0 (ok)", "DNS:*.example.com", "secure"),
+        (
+            "0 (ok)",
+            "DNS:*.com, DNS:mail.example.com.org",
+            "fingerprint",
+        ),
+        ("10 (expired)", "DNS:mail.example.com", "fingerprint"),
+    ] {
+        let tree = upgraded_node();
+        let warnings = apply_with_warnings(&tree, &relay_showing(verdict, names), &site(true));
+        assert_eq!(setting(&tree, SECURITY_LEVEL), level, "{names}");
+        assert_eq!(warnings.contains("= \"AB:CD\""), level == "fingerprint");
+
+        // The relay is asked only once, or a forged certificate would be pinned later.
+        let later = Fake::default();
+        assert_eq!(apply_with_warnings(&tree, &later, &site(true)), warnings);
+        assert!(later.lines().is_empty(), "{:?}", later.lines());
+    }
+}
+
+#[test]
+fn a_relay_that_is_down_during_the_upgrade_is_asked_again() {
+    let tree = upgraded_node();
+    let down = Fake::default().fails("openssl s_client", 1, "Connection refused");
+    let warnings = apply_with_warnings(&tree, &down, &site(true));
+    assert!(
+        warnings.contains("still accepts any certificate"),
+        "{warnings}"
+    );
+    assert_eq!(setting(&tree, SECURITY_LEVEL), "encrypt");
+
+    apply_with_warnings(&tree, &relay_showing("18 (self-signed)", ""), &site(true));
+    assert_eq!(setting(&tree, "smtp_tls_fingerprint_cert_match"), "AB:CD");
+}
+
+#[test]
+fn a_pin_ends_with_another_relay_or_a_fingerprint_of_the_site() {
+    let another = site_with(|notify| notify.relay_port = 2587);
+    let given = site_with(|notify| notify.relay_fingerprint = Some("5A:5A".to_owned()));
+    let pinned_node = || {
+        let tree = upgraded_node();
+        apply_with_warnings(&tree, &relay_showing("18 (self-signed)", ""), &site(true));
+        tree
+    };
+
+    let tree = pinned_node();
+    apply_until_done(&tree, &Fake::default(), &another);
+    assert_eq!(setting(&tree, SECURITY_LEVEL), "secure");
+
+    let tree = pinned_node();
+    apply_until_done(&tree, &Fake::default(), &given);
+    assert_eq!(setting(&tree, "smtp_tls_fingerprint_cert_match"), "5A:5A");
+    apply_until_done(&tree, &Fake::default(), &site(true));
+    assert_eq!(setting(&tree, SECURITY_LEVEL), "secure");
+}
+
+#[test]
+fn the_sender_is_the_key_or_else_the_user_if_that_is_an_address() {
+    let tree = node();
+    for (from, user, wanted) in [
+        (None, "me@example.org", "static:me@example.org"),
+        (
+            Some("it@example.org"),
+            "me@example.org",
+            "static:it@example.org",
+        ),
+        (None, "apikey", ""),
+    ] {
+        let site = site_with(|notify| {
+            notify.from = from.map(str::to_owned);
+            notify.relay_user = Some(user.to_owned());
+        });
+        apply_until_done(&tree, &Fake::default(), &site);
+        assert_eq!(setting(&tree, SENDER_SETTING), wanted);
+    }
+
+    let tree = node();
+    let without_relay = cias_site::testing::example_with("[notify]\nfrom = 'it@example.org'\n");
+    apply_until_done(&tree, &Fake::default(), &without_relay);
+    assert!(main_cf(&tree).starts_with(STOCK_MAIN_CF));
+    assert_eq!(setting(&tree, SENDER_SETTING), "static:it@example.org");
+}
+
+#[test]
+fn an_administrators_own_senders_and_authorities_stay() {
+    for name in [SENDER_SETTING, "smtp_generic_maps"] {
+        let tree = node();
+        let own = format!("{name} = static:own@example.org\nsmtp_tls_CAfile = /etc/own.pem\n");
+        std::fs::write(tree.root().path(MAIN_CF), &own).unwrap();
+        let site = site_with(|notify| notify.from = Some("it@example.org".to_owned()));
+
+        let warnings = apply_with_warnings(&tree, &Fake::default(), &site);
+        assert!(warnings.contains(name), "{warnings}");
+        let text = main_cf(&tree);
+        assert!(text.starts_with(&own) && !text.contains("it@"), "{text}");
+    }
 }

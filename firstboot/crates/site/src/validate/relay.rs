@@ -8,6 +8,15 @@ impl SiteValidator<'_> {
         let notify = &self.site.notify;
         let user_key = "notify.relay_user";
         let tls_key = "notify.relay_tls";
+        if notify.relay_fingerprint.is_some()
+            && (notify.relay.is_none() || notify.relay_tls != "required")
+        {
+            self.findings.report_problem(
+                "notify.relay_fingerprint",
+                "it needs notify.relay, with relay_tls = \"required\"",
+                "set those, or remove the fingerprint",
+            );
+        }
         if self.findings.has_error(user_key) {
             return;
         }
