@@ -1,5 +1,6 @@
 //! `cias site apply` defines an unreachable storage, and moves the backup job to it. On Proxmox VE 9
-//! it also creates a storage with a password and an API user, and sets the repository.
+//! it also creates a storage with a password and an API user, whose token `cias rotate` replaces, and sets
+//! the repository.
 
 use anyhow::Result;
 use cias_platform::Platform;
@@ -57,5 +58,18 @@ pub(super) fn run(rack: &mut Rack) -> Result<()> {
         server.run("apt-get update --print-uris | grep /pve-test/")?;
         server.run("! grep -r -e 'correct horse' -e 11111111-5a5a /var/log")?;
     }
-    Ok(())
+    rotation_replaces_the_token(rack)
+}
+
+fn rotation_replaces_the_token(rack: &Rack) -> Result<()> {
+    let said = [
+        "API tokens have new secrets",
+        "not changed, although old media have them: site.root_password_hash, site.secrets.storage",
+    ];
+    rack.run_and_show(1, "cias rotate --yes", &said)?;
+    let secret = rack.servers[1]
+        .run("grep ^token_secret /root/site-rotated.toml | grep -oE '[0-9a-f-]{36}'")?;
+    rack.wait_on_each(&format!(
+        "grep -x 'tf@pve!ci {secret}' /etc/pve/priv/token.cfg && ! grep 11111111-5a5a /etc/pve/priv/token.cfg /etc/cias/site.toml && ! grep -r {secret} /var/log"
+    ))
 }

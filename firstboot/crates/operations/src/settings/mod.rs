@@ -1,5 +1,6 @@
 //! Changing the settings and secrets of a running cluster.
 
+mod api_tokens;
 pub mod apply;
 pub mod chunkserver_auth;
 pub mod rotate;

@@ -13,21 +13,21 @@ use cias_host::system::Sysroot;
 use cias_host::{files, parallel};
 use cias_platform::cluster::durability;
 use cias_platform::pmxcfs::cias::FORMER_KEYS;
-use cias_platform::{fencing, pmxcfs};
+use cias_platform::{access, fencing, pmxcfs};
+use cias_setup::provision::declared;
 use cias_site::gateway::GatewayKind;
-use cias_site::installed;
 use cias_site::keys::REMOVED_JOIN_KEY;
 use cias_site::vrid::virtual_router_id;
+use cias_site::{Site, installed};
+use cias_state::unfinished::ROTATION_IN_PROGRESS;
+use cias_storage::moosefs::key_rounds;
 use sha2::{Digest, Sha256};
 use toml_edit::{DocumentMut, value};
 
-use super::ticket_key;
+use super::{api_tokens, ticket_key};
 use crate::common::local_node::{Confirmation, LocalNode, confirm, refused};
 use crate::common::report::OperationReport;
 use crate::common::request::{self, NewSecrets};
-
-/// The new secrets, until all nodes have them.
-const ROTATION_IN_PROGRESS: &str = "/var/lib/cias/rotation.json";
 
 /// How many of the most recent former keys still get an answer from the Master.
 const MAX_FORMER_KEYS: usize = 8;
@@ -70,10 +70,7 @@ pub fn run(
             out.display()
         )));
     }
-    // Every node must answer: one that kept the old key would be cut off.
-    for peer in &members {
-        local_node.request(peer, request::GetVersions)?;
-    }
+    require_all_ready(local_node, &members)?;
 
     let mut plan = plan_rotation(local_node, members.len(), out);
     if !confirm(confirmation, &plan, "yes")? {
@@ -99,6 +96,7 @@ pub fn run(
     }
     kept_key::remove(root)?;
     returning::revoke_all(root)?;
+    key_rounds::ask_for_new_key(root)?;
     distribute_secrets(local_node, &members, &secrets)?;
 
     plan.follow_ups
@@ -109,14 +107,64 @@ pub fn run(
             .extend(rotate_gateway_keys(local_node, master)?);
     }
 
+    let mut report = OperationReport::from_steps([format!(
+        "all {} nodes have the new secrets, and old media are refused",
+        members.len()
+    )]);
+    report.follow_ups = plan.follow_ups;
+    confirm_new_tokens(root, &mut report)?;
     files::remove(&root.path(ROTATION_IN_PROGRESS))?;
-    Ok(OperationReport {
-        steps: vec![format!(
-            "all {} nodes have the new secrets, and old media are refused",
-            members.len()
-        )],
-        follow_ups: plan.follow_ups,
-    })
+    Ok(report)
+}
+
+/// Every node must answer: one that kept the old key would be cut off.
+fn require_all_ready(local_node: &LocalNode, members: &[ClusterPeer]) -> Result<()> {
+    let mut versions = Vec::new();
+    for peer in members {
+        versions.push(local_node.request(peer, request::GetVersions)?.installed);
+    }
+    if local_node.site.api_user.is_empty() {
+        return Ok(());
+    }
+    api_tokens::require_one_version(&versions)
+}
+
+/// The Master's step only warns if Proxmox VE has not taken a token's new secret.
+fn confirm_new_tokens(root: &Sysroot, report: &mut OperationReport) -> Result<()> {
+    let site = installed::load(root)?;
+    if site.api_user.is_empty() {
+        return Ok(());
+    }
+
+    let conflicts = declared::require_api_users_applied(root, &site)
+        .context("an old API token may still be valid: run `cias rotate` here again")?;
+    if conflicts.is_empty() {
+        let step = "the site's API tokens have new secrets, and the old ones are refused";
+        report.steps.push(step.to_owned());
+    }
+    report.follow_ups.extend(conflicts);
+    Ok(())
+}
+
+/// The keys of the secrets that are on old media, and that only the administrator can replace.
+fn unchanged_secrets(site: &Site) -> Vec<&'static str> {
+    let secrets = &site.secrets;
+    let keys = [
+        ("site.root_password_hash", true),
+        (
+            "site.secrets.gateway_password_hash",
+            secrets.gateway_password_hash.is_some(),
+        ),
+        (
+            "site.secrets.relay_password",
+            secrets.relay_password.is_some(),
+        ),
+        ("site.secrets.storage", !secrets.storage.is_empty()),
+        ("notify.webhook", site.notify.webhook.is_some()),
+    ];
+    keys.into_iter()
+        .filter_map(|(key, is_set)| is_set.then_some(key))
+        .collect()
 }
 
 /// The secrets of an interrupted rotation, which some nodes may have already.
@@ -138,6 +186,10 @@ fn plan_rotation(local_node: &LocalNode, node_count: usize, out: &Path) -> Opera
         "Proxmox VE gets a new ticket key: everybody has to log in to its web interface again"
             .to_owned(),
     );
+    if key_rounds::is_proof_off(local_node.root).is_ok_and(|is_off| !is_off) {
+        let step = "the nodes replace the storage key, which takes a minute and stops nothing";
+        plan.steps.push(step.to_owned());
+    }
     if let Some(gateway) = &local_node.site.gateway {
         let step = match gateway.kind {
             GatewayKind::Appliance => {
@@ -151,6 +203,18 @@ fn plan_rotation(local_node: &LocalNode, node_count: usize, out: &Path) -> Opera
     plan.follow_ups.push(format!(
         "take {} off this node and build new media with it: it has the only copy of the join key",
         out.display()
+    ));
+    for user in &local_node.site.api_user {
+        let token = access::token_id(&user.name, &user.token);
+        plan.steps
+            .push(format!("the API token {token} gets a new secret"));
+        plan.follow_ups.push(format!(
+            "give the programs that use {token} its new secret, from that file"
+        ));
+    }
+    plan.follow_ups.push(format!(
+        "not changed, although old media have them: {}; put new values into that file, and run `cias site apply` with it",
+        unchanged_secrets(&local_node.site).join(", ")
     ));
     if let Some(witness) = local_node.site.network.witness {
         plan.follow_ups.push(format!(
@@ -283,6 +347,7 @@ fn site_file_with_secrets(local_node: &LocalNode, secrets: &NewSecrets) -> Resul
     for (key, secret) in &secrets.values {
         document["site"]["secrets"][key] = value(secret);
     }
+    api_tokens::replace_secrets(&mut document, secrets.site_key())?;
     document["network"]["vrid"] = value(i64::from(virtual_router_id(&local_node.site)?));
     Ok(document.to_string())
 }

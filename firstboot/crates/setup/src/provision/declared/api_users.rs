@@ -3,10 +3,12 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Context, Result};
+use cias_host::hex;
 use cias_host::system::Sysroot;
 use cias_platform::access::{self, AccessConfig, token_id};
 use cias_platform::pmxcfs::cias::DECLARED_API_USERS;
 use cias_site::Site;
+use cias_site::region::keyed_hash;
 use serde::{Deserialize, Serialize};
 
 use super::{AppliedEntry, EntryAction, EntryPlan, secret_checksum};
@@ -36,6 +38,15 @@ impl AppliedEntry for AppliedApiUser {
     ) -> Result<EntryPlan<Self>> {
         plan_user(&AccessConfig::read(root)?, site, name, old)
     }
+}
+
+/// The secret that `cias rotate` gives the token of `user`: a UUID of version 4, as Proxmox VE makes
+/// them. It follows from the new site key, so each node, and a repeated rotation, gets the same one.
+pub fn rotated_token_secret(site_key: &str, user: &str) -> Result<String> {
+    let hex = hex::encode(keyed_hash(site_key, "cias API token", user.as_bytes())?);
+    let [first, second, third, fourth, last] =
+        [0..8, 8..12, 12..15, 15..18, 18..30].map(|digits| &hex[digits]);
+    Ok(format!("{first}-{second}-4{third}-8{fourth}-{last}"))
 }
 
 fn plan_user(
@@ -68,15 +79,37 @@ fn plan_user(
         token: entry.token.clone(),
         secret_checksum: secret_checksum(site, secret)?,
     };
+
+    // A rotation does not ask for a token back that the administrator has deleted or made again.
+    let mut old = old.cloned();
+    if let Some(old) = &mut old
+        && *secret == rotated_token_secret(&site.secrets.key, name)?
+        && !has_recorded_token(found, site, name, old)?
+    {
+        old.secret_checksum.clone_from(&new.secret_checksum);
+    }
+
     Ok(UserPlanner {
         found,
         name,
         secret,
-        old,
+        old: old.as_ref(),
         new,
         actions,
     }
     .plan())
+}
+
+fn has_recorded_token(
+    found: &AccessConfig,
+    site: &Site,
+    name: &str,
+    old: &AppliedApiUser,
+) -> Result<bool> {
+    let Some(token) = found.tokens.get(&token_id(name, &old.token)) else {
+        return Ok(false);
+    };
+    Ok(token.is_ours || secret_checksum(site, &token.secret)? == old.secret_checksum)
 }
 
 struct UserPlanner<'a> {
@@ -259,6 +292,25 @@ mod tests {
         let again = plan("1111", "2222");
         for part in ["user add", "acl modify", "token add", "set the secret"] {
             assert!(again.contains(part), "{again}");
+        }
+    }
+
+    #[test]
+    fn a_rotation_replaces_only_a_token_that_is_still_the_sites() {
+        let secret = rotated_token_secret(&example_with(ENTRY).secrets.key, "tf@pve").unwrap();
+        let rotated = ENTRY.replace("11111111-5a5a-4a5a-8a5a-5a5a5a5a5a5a", &secret);
+        let without_token = EDITED.replace("token:tf@pve!ci:0:0::", "");
+        for (users, secrets, wanted) in [
+            (
+                EDITED,
+                SECRETS,
+                "set the secret of the token tf@pve!ci; record",
+            ),
+            (EDITED, "tf@pve!ci made-again\n", ""),
+            (&without_token, "", ""),
+            ("role:Tf:VM.Audit:", "", ""),
+        ] {
+            assert_eq!(plan_change(users, secrets, &rotated), wanted, "{users}");
         }
     }
 

@@ -28,6 +28,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use self::api_users::AppliedApiUser;
+pub use self::api_users::rotated_token_secret;
 use self::storages::AppliedStorage;
 
 /// `pvesm` and `pveum` wait for a cluster lock, and may hold it for a minute.
@@ -153,8 +154,13 @@ fn require_no_new_conflict<T: AppliedEntry>(
 /// entries are left as they are.
 pub fn require_applied(root: &Sysroot, site: &Site) -> Result<Vec<String>> {
     let mut conflicts = require_no_pending_command::<AppliedStorage>(root, site)?;
-    conflicts.extend(require_no_pending_command::<AppliedApiUser>(root, site)?);
+    conflicts.extend(require_api_users_applied(root, site)?);
     Ok(conflicts)
+}
+
+/// Like [`require_applied`], for the API users alone.
+pub fn require_api_users_applied(root: &Sysroot, site: &Site) -> Result<Vec<String>> {
+    require_no_pending_command::<AppliedApiUser>(root, site)
 }
 
 fn require_no_pending_command<T: AppliedEntry>(root: &Sysroot, site: &Site) -> Result<Vec<String>> {
