@@ -34,11 +34,6 @@ case $* in
 *) exit 255 ;;
 esac >> user.cfg"#;
 
-/// A stand-in for `pvesh create /cluster/backup`.
-const PVESH: &str = r#"exec >> $ROOT/etc/pve/jobs.cfg
-echo "vzdump: $4"; shift 4
-while test $# -gt 1; do printf '\t%s %s\n' ${1#--} "$2"; shift 2; done"#;
-
 fn site() -> String {
     format!(
         "{PINNED_FOUNDER}[proxmox]\nrepository = 'no-subscription'\n\
@@ -53,7 +48,7 @@ fn site() -> String {
 
 fn founder() -> Node {
     let node = fresh_node(&site());
-    for (program, script) in [("pvesm", PVESM), ("pveum", PVEUM), ("pvesh", PVESH)] {
+    for (program, script) in [("pvesm", PVESM), ("pveum", PVEUM)] {
         node.stub(program, Some(script));
     }
     node.put("etc/apt/sources.list.d/debian.sources", "");
