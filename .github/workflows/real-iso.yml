@@ -49,6 +49,7 @@ jobs:
             address=${ADDRESS:-$host/$name}
             if curl -fsSL --retry 3 -o proxmox-ve.iso -- "$address" && echo "$sum  proxmox-ve.iso" | sha256sum --check --strict; then
               echo "$name: $sum" >>"$GITHUB_STEP_SUMMARY"
+              echo "$sum  proxmox-ve.iso" >SHA256SUMS
               exit 0
             fi
             [ -z "$ADDRESS" ] || break

@@ -123,7 +123,7 @@ Examples:
 Exit codes: 0 written; 1 Debian's packages could not be fetched; 2 no mirror is
 known; 3 the site file, the ISO or a package is not usable, or OUT's directory
 is missing; 4 xorriso, GRUB, apt or a tool for compiling is missing; 5 OUT
-exists and --force was not given; 130 interrupted.
+exists and --force was not given, or others could read it; 130 interrupted.
 
 Examples:
   cias-builder build --iso proxmox-ve.iso --site site.toml --out cluster.iso
@@ -205,8 +205,9 @@ Examples:
     /// installed still boots its own system, unless the site key has changed.
     #[command(after_long_help = "\
 Exit codes: 0 the site is on the ISO; 1 writing failed, run it again; 3 the site
-file or the ISO is not usable; 5 the ISO can't be written to; 6 another program
-is changing it; 130 interrupted. After 3, 5, 6 and 130 the ISO is as it was.
+file or the ISO is not usable; 5 the ISO can't be written to, or be given the
+mode 0600; 6 another program is changing it; 130 interrupted. After 3, 5, 6 and
+130 the ISO is as it was.
 
 Examples:
   cias-builder customize cluster.iso --site site.toml")]
@@ -273,7 +274,7 @@ Examples:
     #[command(after_long_help = "\
 Exit codes: 0 the nodes are ready, or without --until-nodes the time is up;
 3 the site file is not usable, or has no status page; 6 too few nodes were ready
-in time; 130 interrupted.
+in time, or their shared storage was not; 130 interrupted.
 
 Examples:
   cias-builder watch site.toml

@@ -2,7 +2,7 @@
 
 use std::fs::{File, OpenOptions};
 use std::num::NonZeroU64;
-use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail, ensure};
@@ -61,6 +61,8 @@ struct CustomizeReport {
 pub fn run(args: &CustomizeArgs) -> Result<()> {
     let interrupt = Interrupt::install()?;
     let change = interrupt.exit_on_signal_during(|| SiteChange::prepare(args))?;
+
+    modes::make_private(&change.target.file).with_context(|| args.iso.display().to_string())?;
 
     // From here on Ctrl-C has to wait: writing takes only milliseconds.
     change.target.write_and_verify(&change.writes)?;
@@ -123,12 +125,17 @@ impl SiteChange {
             GatewayArchive::on_iso(&cias_files, iso).as_ref(),
         )?;
 
-        let (build_id, files) = screen.site_files(&loaded.site, &loaded.text, &manifest_bytes)?;
+        // The node program of an older image has other defaults.
+        let mut text = cias_site::former_defaults::for_both_releases(&loaded.text)?;
+        if manifest.builder == manifest::BUILDER_VERSION || !can_read_site(&manifest.builder, &text)
+        {
+            text.clone_from(&loaded.text);
+        }
+        let (build_id, files) = screen.site_files(&loaded.site, &text, &manifest_bytes)?;
         let mut notes = loaded.warnings.clone();
         let old_site = payload.site()?;
         notes.extend(require_packages(args, &image, &old_site, &loaded.site)?);
         notes.extend(crate::payload::ceph::check_release(&loaded.site, iso, &[])?);
-        notes.extend(target.permission_warning());
         if loaded.site.secrets.key != old_site.secrets.key {
             notes.push(
                 "the site key is another one: with this ISO left in, servers that it installed \
@@ -215,9 +222,7 @@ fn can_read_site(builder: &str, site_toml: &str) -> bool {
     if builder == manifest::BUILDER_VERSION {
         return true;
     }
-    let release = builder
-        .strip_prefix("cias-builder ")
-        .and_then(version_numbers);
+    let release = manifest::release_of(builder);
     if release > version_numbers(env!("CARGO_PKG_VERSION")) {
         return false;
     }
@@ -336,21 +341,6 @@ impl LockedImage {
             file,
             path: path.to_owned(),
         })
-    }
-
-    /// A warning if users other than the owner can read the site's secrets in this file.
-    fn permission_warning(&self) -> Option<String> {
-        let found = self
-            .file
-            .metadata()
-            .ok()
-            .filter(|found| found.is_file() && found.mode() & 0o077 != 0)?;
-        let shown = self.path.display();
-        let remedy = modes::privacy_advice(&self.path);
-        Some(format!(
-            "{shown} holds secrets, and others can read it (mode {:04o}): {remedy}",
-            found.mode() & 0o777
-        ))
     }
 
     /// Makes the writes in order, syncing after each, and then reads all of them back.

@@ -3,6 +3,7 @@
 use anyhow::{Context, Result};
 use cias_host::outcome::ErrorClass;
 use cias_site::region;
+use cias_site::schema::releases::version_numbers;
 use serde::{Deserialize, Serialize};
 
 use crate::image::plan::{AddedFile, BuildPlan, ByteRange, MovedFile};
@@ -131,6 +132,11 @@ impl Manifest {
         }
     }
 
+    /// Releases before 0.6.0 also built from a stock ISO whose checksum nobody had confirmed.
+    pub(crate) fn has_confirmed_source(&self) -> bool {
+        release_of(&self.builder) >= Some(vec![0, 6, 0])
+    }
+
     /// The plan that the file describes, without contents.
     pub(crate) fn to_plan(&self) -> Result<BuildPlan> {
         let mut plan = BuildPlan::default();
@@ -150,6 +156,11 @@ impl Manifest {
         bytes.push(b'\n');
         Ok(bytes)
     }
+}
+
+/// The release in [`Manifest::builder`].
+pub(crate) fn release_of(builder: &str) -> Option<Vec<u32>> {
+    version_numbers(builder.strip_prefix("cias-builder ")?)
 }
 
 /// Identifies an image regardless of its site: 16 hex digits of the hash of the `draft` manifest,

@@ -13,9 +13,10 @@ use std::os::fd::OwnedFd;
 use std::os::unix::fs::FileExt;
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 
 use anyhow::{Context, Result, ensure};
+use cias_host::runner::process_without_secrets;
 use rustix::fs::sendfile;
 use rustix::net::sockopt::set_socket_send_buffer_size;
 use sha2::{Digest, Sha256};
@@ -56,7 +57,7 @@ impl Sha256Hasher {
     fn spawn_openssl() -> std::io::Result<Self> {
         let (ours, theirs) = UnixStream::pair()?;
         set_socket_send_buffer_size(&ours, SOCKET_BUFFER_BYTES)?;
-        let child = Command::new("openssl")
+        let child = process_without_secrets("openssl")
             .args(["dgst", "-sha256", "-binary"])
             .stdin(OwnedFd::from(theirs))
             .stdout(Stdio::piped())

@@ -4,13 +4,11 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::Result;
+use cias_host::runner::SECRETS_VARIABLE;
 use cias_site::{Finding, GivenSecrets, LoadedSite, document};
 use clap::Args;
 
 use crate::io::{output, quote};
-
-/// The environment variable that holds the text of a secrets file.
-const SECRETS_VARIABLE: &str = "CIAS_SECRETS";
 
 /// The option `--secrets` of every command that reads a site.
 #[derive(Debug, Default, Args)]

@@ -20,6 +20,7 @@ use crate::payload::local_debs::{LocalDeb, MAX_DEB_BYTES, is_package};
 use crate::payload::node_package;
 use crate::payload::shipped::ShippedPackage;
 use crate::source::damage::ZeroRuns;
+use crate::source::published_checksums;
 
 /// The stock ISO, and what a new build inherits if it came out of a built ISO.
 pub(crate) struct StockIso {
@@ -27,6 +28,8 @@ pub(crate) struct StockIso {
     /// If `image` was extracted from a built ISO: the SHA-256 that it had at the time of that
     /// build.
     pub(crate) recorded_sha256: Option<String>,
+    /// Whether that build has compared this SHA-256 with a published one.
+    is_confirmed: bool,
     /// The user's packages that the earlier build added.
     pub(crate) inherited_debs: Vec<LocalDeb>,
     /// The kernel arguments that the earlier build gave our boot labels.
@@ -48,6 +51,7 @@ impl StockIso {
             return Ok(Self {
                 image,
                 recorded_sha256: None,
+                is_confirmed: false,
                 inherited_debs: Vec::new(),
                 inherited_kernel_args: Vec::new(),
                 inherited_gateway: None,
@@ -62,6 +66,7 @@ impl StockIso {
         let gateway = GatewayArchive::on_iso(&image, &path);
         Ok(Self {
             image: stock,
+            is_confirmed: manifest.has_confirmed_source(),
             recorded_sha256: Some(manifest.source.sha256),
             inherited_debs: added,
             inherited_kernel_args: manifest.kernel_args,
@@ -108,6 +113,15 @@ impl StockIso {
             quote::own_command(),
             quote::path(path)
         )))
+    }
+
+    /// Says what confirms that `sha256` is that of an intact stock ISO, or refuses the ISO.
+    pub(crate) fn require_published_sha256(&self, sha256: &str) -> Result<String> {
+        self.require_recorded_sha256(sha256)?;
+        if self.is_confirmed {
+            return Ok("as in its first build".to_owned());
+        }
+        published_checksums::require_published(&self.path, sha256)
     }
 
     /// Refuses a file that has grown or shrunk since it was opened.

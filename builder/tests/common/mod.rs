@@ -184,7 +184,15 @@ pub fn master_at(directory: &Path, tree: &Path, day: Option<u64>) -> PathBuf {
     let output = xorriso.output().expect("xorriso is installed by ci/setup");
     let stderr = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{stderr}");
+    publish_checksum(&image);
     image
+}
+
+/// Writes the `SHA256SUMS` that a user downloads with `image`.
+pub fn publish_checksum(image: &Path) {
+    let checksum = cias_builder::io::copy::hash_bytes(&fs::read(image).unwrap());
+    let line = format!("{checksum}  proxmox-ve_0.0-1.iso\n");
+    fs::write(image.with_file_name("SHA256SUMS"), line).unwrap();
 }
 
 /// A bzImage header with a version string behind it. Layout: Linux `Documentation/x86/boot.txt`.

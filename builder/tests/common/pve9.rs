@@ -197,6 +197,7 @@ impl Pve9Tree {
         run(Command::new("xorriso")
             .args(options.split_whitespace())
             .args([&image, &self.iso]));
+        super::publish_checksum(&image);
         image
     }
 }

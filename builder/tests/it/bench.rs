@@ -96,6 +96,13 @@ impl TestBench {
         IsoImage::open(&self.path().join("out.iso")).unwrap()
     }
 
+    /// Replaces `in.iso` by another intact ISO.
+    pub fn replace_iso(&self, bytes: &[u8]) {
+        let iso = self.path().join("in.iso");
+        fs::write(&iso, bytes).unwrap();
+        common::publish_checksum(&iso);
+    }
+
     pub fn names(&self) -> Vec<String> {
         let entries = fs::read_dir(self.path())
             .unwrap()

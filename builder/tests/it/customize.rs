@@ -284,7 +284,9 @@ fn a_new_site_key_and_a_world_readable_iso_are_reported() {
     assert_eq!(notes("site.toml"), "");
     assert!(notes("new.toml").contains("note: the site key is another one"));
     fs::set_permissions(bench.path().join("out.iso"), Permissions::from_mode(0o644)).unwrap();
-    assert!(notes("new.toml").contains("others can read it (mode 0644): run `chmod 600 out.iso`"));
+    notes("site.toml");
+    let metadata = bench.path().join("out.iso").metadata().unwrap();
+    assert_eq!(metadata.permissions().mode() & 0o777, 0o600);
 }
 
 #[test]

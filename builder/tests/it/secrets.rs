@@ -111,7 +111,7 @@ fn every_command_that_reads_a_site_takes_the_option_and_the_variable() {
         "check site.toml",
         "customize wanted.iso --site site.toml",
         "inspect --verify --site site.toml wanted.iso",
-        "match site.toml facts.json",
+        "match --iso in.iso site.toml facts.json",
     ] {
         assert_success(&bash(
             &bench,
@@ -189,4 +189,28 @@ fn check_validates_the_public_half_without_secrets() {
         errors.contains("site.mail") && errors.contains("check --no-secrets site.toml"),
         "{errors}"
     );
+}
+
+#[test]
+fn the_secrets_reach_neither_another_program_nor_a_file_that_others_can_read() {
+    let bench = bench_with_secrets_elsewhere();
+    // Told of an older processor, the builder has OpenSSL hash the ISO.
+    let script = format!(
+        r#"set -e
+        mkdir bin
+        for name in xorriso openssl; do
+            printf '#!/bin/sh\nenv >>"%s"\nexec %s "$@"\n' "$PWD/$name.seen" "$(command -v $name)" >bin/$name
+            chmod +x bin/$name
+        done
+        umask 022
+        OPENSSL_ia32cap=:0 PATH=$PWD/bin:$PATH CIAS_SECRETS=$(cat vault) builder {} --out - >out.iso
+        stat -c %a out.iso"#,
+        ARGS.join(" ")
+    );
+
+    assert_eq!(assert_success(&bash(&bench, &script)), "600\n");
+    for seen in ["xorriso.seen", "openssl.seen"] {
+        let environment = text(&bench.bytes(seen));
+        assert!(environment.contains("PATH=") && !environment.contains("CIAS_SECRETS"));
+    }
 }

@@ -88,6 +88,8 @@ impl BuildBench<'_> {
     /// Measures one run from a clean start: no output, no pending writes, the source in the cache.
     fn measure_once(&self, kind: BuildWorkload) -> Result<measure::ProcessUsage> {
         files::remove(&self.out)?;
+        let checksums = self.image.iso.with_file_name("SHA256SUMS");
+        files::write(&checksums, &self.image.sha256, 0o644)?;
         let directory = self.out.parent().unwrap_or(Path::new("."));
         run_program("sync", &["--file-system", &directory.to_string_lossy()])?;
 

@@ -85,7 +85,8 @@ try:
       test "$CI_PROJECT_VISIBILITY" = private || { echo "The project must be private." >&2; exit 1; }
       apt-get install -y --no-install-recommends qemu-system-x86
       chmod 600 "$SITE_SECRETS"
-      cias-builder build --site site.toml --secrets "$SITE_SECRETS" --out cluster.iso --iso downloads/proxmox-ve.iso
+      cias-builder build --site site.toml --secrets "$SITE_SECRETS" --out cluster.iso \
+        --iso downloads/proxmox-ve.iso --sha256 "$(grep proxmox downloads.sha256)"
       cias-builder try cluster.iso --report try-report
   after_script:
     - rm -f cluster.iso

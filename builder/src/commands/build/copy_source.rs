@@ -53,7 +53,7 @@ impl CopyJob<'_> {
     }
 
     /// Copies the ISO unless that was done by reflink. Refuses one that is damaged or has another
-    /// SHA-256 than expected.
+    /// SHA-256 than `--sha256`, or without that option, one that is not published.
     pub(crate) fn run(&self) -> Result<CopiedIso> {
         let stock_iso = self.stock_iso;
         let image = &stock_iso.image;
@@ -80,8 +80,11 @@ impl CopyJob<'_> {
                 expected,
                 &sha256,
             )?;
+            stock_iso.require_recorded_sha256(&sha256)?;
+        } else {
+            let origin = stock_iso.require_published_sha256(&sha256)?;
+            log::debug!("the stock ISO has the SHA-256 {sha256}, {origin}");
         }
-        stock_iso.require_recorded_sha256(&sha256)?;
         Ok(CopiedIso { sha256, crcs })
     }
 

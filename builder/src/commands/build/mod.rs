@@ -8,10 +8,13 @@ pub(crate) mod copy_source;
 mod inputs;
 mod steps;
 
+use std::fs::File;
+use std::os::fd::AsFd;
 use std::path::PathBuf;
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use cias_host::interrupt::Interrupt;
+use cias_host::modes;
 use clap::Args;
 use serde::Serialize;
 use steps::BuildSteps;
@@ -74,7 +77,8 @@ pub struct BuildArgs {
     pub kernel_args: Vec<String>,
     /// Refuse the stock ISO unless it has this SHA-256 (64 hexadecimal digits)
     ///
-    /// A line that `sha256sum` printed will do, too.
+    /// A line that `sha256sum` printed will do, too. Without this option, the ISO must be a known
+    /// release, or be listed in a file SHA256SUMS beside it.
     #[arg(long, value_name = "SUM", value_parser = checksum::parse)]
     pub sha256: Option<String>,
     /// Replace OUT if it exists
@@ -117,6 +121,9 @@ pub fn run(args: &BuildArgs) -> Result<()> {
     let to_stdout = stdout_image::is_stdout(&args.out);
     if to_stdout {
         stdout_image::require_usable_stdout(args.json)?;
+        // The shell may have made a file of it.
+        let stdout = File::from(std::io::stdout().as_fd().try_clone_to_owned()?);
+        modes::make_private(&stdout).context("standard output")?;
     }
 
     let report = build(args, Progress::new(), &Interrupt::install()?)?;
@@ -158,6 +165,10 @@ fn build(args: &BuildArgs, progress: Progress, interrupt: &Interrupt) -> Result<
     )?;
 
     workdir::with_workdir(&args.out, interrupt, |workdir| {
+        // The umask may have taken too much, and some file systems have no modes.
+        modes::set_mode(&workdir.image_file, 0o600)
+            .with_context(|| args.out.display().to_string())?;
+
         let build = BuildSteps {
             args,
             inputs: &inputs,

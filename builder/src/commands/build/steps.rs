@@ -4,7 +4,6 @@ use std::thread;
 
 use anyhow::{Context, Result};
 use cias_host::interrupt::Interrupt;
-use cias_host::modes;
 use cias_host::runner::Runner;
 use log::debug;
 
@@ -270,12 +269,7 @@ impl BuildSteps<'_> {
             .context(READING_BACK)?;
         phase.finish();
 
-        let mut report = self.report(&planned, build_id, copied.sha256, built.size());
-        // On a file system without modes the ISO is usable, but others may read its secrets.
-        if let Err(error) = modes::set_mode(&self.workdir.image_file, 0o600) {
-            report.warnings.push(format!("{}: {error}", report.out));
-        }
-        Ok(report)
+        Ok(self.report(&planned, build_id, copied.sha256, built.size()))
     }
 
     /// Gives the CRC table, the manifest and the site's files their content. Returns the build id.
@@ -348,11 +342,6 @@ impl BuildSteps<'_> {
         let mut warnings = [&self.inputs.warnings[..], &planned.package_notes].concat();
         let family = self.inputs.probed.family;
         warnings.extend(family.kernel_args_note(&planned.plan.kernel_args));
-        if self.args.sha256.is_none() {
-            warnings.push(format!(
-                "the image was not checked; give --sha256 {source_sha256} next time if it is right"
-            ));
-        }
 
         let selection = &self.inputs.selection;
         let site = &self.inputs.site_file.site;

@@ -35,7 +35,8 @@ pub struct InspectArgs {
     pub iso: Option<PathBuf>,
     /// The SHA-256 that the ISO should have (64 hexadecimal digits)
     ///
-    /// A line that `sha256sum` printed will do, too.
+    /// A line that `sha256sum` printed will do, too. Without this option, the ISO is checked as by
+    /// `build`.
     #[arg(long, value_name = "SUM", value_parser = checksum::parse)]
     pub sha256: Option<String>,
     /// Suppose that `build` adds the packages of this directory; may be given several times
@@ -214,7 +215,8 @@ pub(crate) fn probe_iso(
     let (sha256, zeros) = original.hash_file(interrupt, &mut phase)?;
     phase.finish();
 
-    let mut probes = vec![probes::probe_checksum(&sha256, args.sha256.as_deref())];
+    let checksum = probes::probe_checksum(&original, &sha256, args.sha256.as_deref());
+    let mut probes = vec![checksum];
     if let Some(sentence) = &other_version {
         probes.push(ProbeFinding {
             probe: 1,

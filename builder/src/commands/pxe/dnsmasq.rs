@@ -5,13 +5,14 @@ use std::fmt::Write;
 use std::io::{BufRead, BufReader};
 use std::os::unix::process::CommandExt;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 use std::thread;
 
 use anyhow::{Context, Result};
 use cias_host::files;
 use cias_host::mac::Mac;
 use cias_host::outcome::ErrorClass;
+use cias_host::runner::process_without_secrets;
 
 use super::dnsmasq_log::{self, ClientLine};
 use super::interface::AddressPlan;
@@ -179,7 +180,7 @@ impl Drop for Dnsmasq {
 }
 
 fn spawn(config_file: &Path) -> Result<Child> {
-    Command::new(host_tools::SETPRIV.locate()?)
+    process_without_secrets(host_tools::SETPRIV.locate()?)
         // If dnsmasq changed to another user or group, the kernel would clear this signal.
         .args(["--pdeathsig", "KILL"])
         .arg(host_tools::DNSMASQ.locate()?)

@@ -3,9 +3,10 @@
 
 use std::io::{self, BufRead, Read};
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use anyhow::{Context, Result};
+use cias_host::runner::process_without_secrets;
 use rustix::net::{Shutdown, shutdown};
 
 use crate::formats::iso9660::IsoImage;
@@ -55,7 +56,7 @@ pub(crate) fn relay_request(debian_hosts: &[String]) -> Result<()> {
 
     if let Some(url) = repository_url(&request, debian_hosts) {
         // If curl fails, apt finds the response missing or short.
-        Command::new(CURL.locate()?)
+        process_without_secrets(CURL.locate()?)
             .args(["--disable", "--silent", "--globoff", "--include", "--raw"])
             .args(["--connect-timeout", "30", "--speed-time", "30"])
             .args(["--header", "Connection: close", "--url", &url])

@@ -4,10 +4,11 @@ use std::fs::File;
 use std::os::fd::AsRawFd;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{self, Command};
+use std::process;
 
 use anyhow::{Context, Result, bail, ensure};
 use cias_host::outcome::ErrorClass;
+use cias_host::runner::process_without_secrets;
 use cias_site::{HardwareId, MachineEntry, Site};
 
 use super::disks::{DiskBus, DiskPlan, DiskRole, plan_disks};
@@ -113,7 +114,7 @@ pub(super) fn plan_servers(site: &Site, args: &TryArgs) -> Result<Vec<ServerPlan
 
 /// Starts a QEMU that does not get the terminal's Ctrl-C, and that ends with this thread.
 pub(super) fn start_qemu(args: &QemuArgs, stem: &Path) -> Result<QemuProcess> {
-    let mut command = Command::new(SETPRIV.locate()?);
+    let mut command = process_without_secrets(SETPRIV.locate()?);
     command.args(["--pdeathsig", "KILL"]).arg(QEMU.locate()?);
     command
         .args(["-nodefaults", "-no-user-config"])

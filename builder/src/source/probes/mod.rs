@@ -163,18 +163,22 @@ fn probe_family(image: &IsoImage) -> Result<Verdict> {
     Ok((ProbeLevel::Ok, family.to_string()))
 }
 
-/// The finding on the checksum of the image (probe 16).
-pub(crate) fn probe_checksum(found: &str, wanted: Option<&str>) -> ProbeFinding {
-    let text = |comparison: &str| format!("SHA-256 {found}, {comparison}");
-    let verdict = match wanted {
-        Some(wanted) if wanted.eq_ignore_ascii_case(found) => (ProbeLevel::Ok, text("as wanted")),
-        Some(wanted) => (ProbeLevel::Fatal, text(&format!("wanted {wanted}"))),
-        None => (
-            ProbeLevel::Note,
-            text("compared with nothing (give --sha256)"),
-        ),
+/// The finding on the checksum (probe 16). `found` is that of the whole file, and `wanted` the value
+/// of `--sha256`.
+pub(crate) fn probe_checksum(stock: &StockIso, found: &str, wanted: Option<&str>) -> ProbeFinding {
+    let verdict = |level, comparison: &str| (level, format!("SHA-256 {found}, {comparison}"));
+    let verdict = match (wanted, &stock.recorded_sha256) {
+        (Some(wanted), _) if wanted == found => Ok(verdict(ProbeLevel::Ok, "as wanted")),
+        (Some(wanted), _) => Ok(verdict(ProbeLevel::Fatal, &format!("wanted {wanted}"))),
+        (None, None) => stock
+            .require_published_sha256(found)
+            .map(|origin| verdict(ProbeLevel::Ok, &origin)),
+        // Nobody publishes the checksum of a built ISO, and its stock ISO has not been hashed.
+        (None, Some(recorded)) => stock
+            .require_published_sha256(recorded)
+            .map(|_| verdict(ProbeLevel::Note, "compared with nothing (give --verify)")),
     };
-    ProbeFinding::new(16, "checksum", Ok(verdict))
+    ProbeFinding::new(16, "checksum", verdict)
 }
 
 /// The finding on parts that are missing inside the image. `zeros` must have seen the whole image.

@@ -200,7 +200,7 @@ fn an_iso_without_a_hybrid_boot_record_gets_one_and_saves_the_stock_sectors() {
     let bench = TestBench::new();
     let mut source = bench.bytes("in.iso");
     source[..512].fill(0);
-    fs::write(bench.path().join("in.iso"), &source).unwrap();
+    bench.replace_iso(&source);
     let probe = String::from_utf8(bench.run(&["inspect", "in.iso"]).stdout).unwrap();
     assert!(probe.contains("`build` adds one"), "{probe}");
 
@@ -272,7 +272,7 @@ fn an_isolinux_that_cannot_boot_from_usb_is_reported() {
     // Destroy the hybrid signature by swapping two words, which keeps the loader's checksum.
     let (signature, next) = source[at + 64..at + 72].split_at_mut(4);
     signature.swap_with_slice(next);
-    fs::write(bench.path().join("in.iso"), &source).unwrap();
+    bench.replace_iso(&source);
     let output = bench.build("out.iso", &[]);
     let printed = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(0), "{printed}");

@@ -117,8 +117,9 @@ fn an_iso_can_be_read_from_a_drive() {
             "cp in.iso usb.img\ntruncate -s 100M usb.img\n\
              for file in in.iso usb.img; do\ndrive=$(losetup --find --show --read-only $file)\n\
              trap 'losetup --detach \"$drive\"' EXIT\n\
-             {builder} inspect \"$drive\" | tail -n 1\n\
-             {builder} build --iso \"$drive\" --site site.toml --firstboot cias-firstboot --without=keepalived --out $file.made >report\n\
+             sum=$({builder} inspect --json \"$drive\" | grep -m 1 -oP '\"sha256\": \"\\K\\w+')\n\
+             {builder} inspect --sha256 $sum \"$drive\" | tail -n 1\n\
+             {builder} build --iso \"$drive\" --sha256 $sum --site site.toml --firstboot cias-firstboot --without=keepalived --out $file.made >report\n\
              {builder} inspect --verify $file.made >report && echo intact\n\
              losetup --detach \"$drive\"\ntrap - EXIT\ndone\ncmp out.iso in.iso.made && echo same\n"
         ),
@@ -200,27 +201,32 @@ fn file_names_that_are_not_utf_8_are_distinguished() {
     }
 }
 
-/// NTFS, as it is usually mounted, has no file modes, and renames an open file instead of removing
-/// it.
+/// NTFS has no file modes, and renames an open file instead of removing it.
 #[test]
-fn a_drive_without_file_modes_gets_the_iso_and_no_leftovers() {
+fn a_drive_without_file_modes_gets_a_site_only_if_it_is_mounted_for_one_user() {
     needs_root!();
     needs_program!("mkntfs");
     needs_program!("ntfs-3g");
     let bench = TestBench::new();
+    let builder = env!("CARGO_BIN_EXE_cias-builder");
     let text = in_namespace(
         &bench,
-        "mkdir usb\ntruncate -s 60M usb.img\nmkntfs -F -Q usb.img >report 2>&1\nntfs-3g usb.img usb\n\
-         trap 'umount usb' EXIT\nbuilder --out usb/out.iso 2>&1\nls -A usb\n\
-         ! builder --out usb/other.iso --sha256 $(printf %064d 0) 2>&1\nls -A usb\n",
+        &format!(
+            "mkdir usb\ntruncate -s 60M usb.img\nmkntfs -F -Q usb.img >report 2>&1\n\
+             ntfs-3g -o umask=077 usb.img usb\ntrap 'umount usb' EXIT\n\
+             builder --out usb/out.iso >report 2>&1\numount usb\nntfs-3g usb.img usb\n\
+             builder --out usb/other.iso 2>&1 || echo $?\n\
+             {builder} customize usb/out.iso --site site.toml 2>&1 || echo $?\nls -A usb\n"
+        ),
     );
-    let wanted = "note: usb/out.iso: it holds secrets, and others could read it: FUSE (as NTFS by ntfs-3g) keeps no modes";
 
-    assert!(
-        text.contains(wanted) && text.contains("\nout.iso\ncopy: "),
-        "{text}"
-    );
-    assert!(text.ends_with("get the image again\nout.iso\n"), "{text}");
+    for name in ["out.iso", "other.iso"] {
+        let refusal =
+            format!("error: usb/{name}: it holds secrets, and others could read it: FUSE");
+        assert!(text.contains(&refusal), "{text}");
+    }
+    assert_eq!(text.matches("(umask=077)\n5\n").count(), 2, "{text}");
+    assert!(text.ends_with("\n5\nout.iso\n"), "{text}");
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! `cias-builder build` and `inspect`, on small ISOs with the layout of Proxmox's.
 
+mod checksums;
 mod holes;
 mod image;
 mod inputs;

@@ -37,9 +37,9 @@ fn a_reflinked_copy_gives_the_same_iso_and_a_wrong_checksum_leaves_nothing() {
         &bench,
         &format!(
             "truncate -s 256M disk.img\nmkfs.btrfs -q disk.img >/dev/null\nmkdir disk\nmount -o loop disk.img disk\n\
-             cp in.iso site.toml cias-firstboot disk\ncd disk\nsync\ncode=0\n\
+             cp in.iso SHA256SUMS site.toml cias-firstboot disk\ncd disk\nsync\ncode=0\n\
              builder --out out.iso --sha256 {wrong} 2>errors || code=$?\n\
-             echo $code\ntail -n 1 errors\nrm errors\nls -A\n\
+             echo $code\ntail -n 1 errors\nrm errors\nLC_ALL=C ls -A\n\
              builder --out known.iso --sha256 {} >/dev/null 2>&1\nbuilder --out unknown.iso >/dev/null 2>&1\n\
              sync\nfor made in known unknown; do\ncmp $made.iso ../out.iso\n\
              filefrag -v $made.iso | grep -c shared | sed 's/^[1-9].*/shared/'\ndone\n",
@@ -51,6 +51,6 @@ fn a_reflinked_copy_gives_the_same_iso_and_a_wrong_checksum_leaves_nothing() {
 
     assert_eq!(
         text,
-        format!("3\n{refusal}\ncias-firstboot\nin.iso\nsite.toml\nshared\nshared\n")
+        format!("3\n{refusal}\nSHA256SUMS\ncias-firstboot\nin.iso\nsite.toml\nshared\nshared\n")
     );
 }

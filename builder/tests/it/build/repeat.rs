@@ -98,6 +98,7 @@ fn build(bench: &TestBench, environment: &BuildEnvironment) -> Vec<u8> {
 
     for (name, mode) in [
         ("in.iso", 0o444),
+        ("SHA256SUMS", 0o444),
         ("site.toml", 0o600),
         ("cias-firstboot", 0o644),
     ] {

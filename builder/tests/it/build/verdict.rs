@@ -151,6 +151,7 @@ fn the_suggested_command_extracts_the_iso_from_a_copy_of_a_usb_drive() {
 
     // Only trailing padding, which no table records, may be missing.
     assert!(source.starts_with(&bench.bytes("proxmox.iso")), "{command}");
+    common::publish_checksum(&bench.path().join("proxmox.iso"));
     assert_eq!(
         bench.run(&["inspect", "proxmox.iso"]).status.code(),
         Some(0)

@@ -17,7 +17,7 @@ fn record_the_media() {
     // The first sector of a hybrid ISO has one more boot loader.
     let mut stock = bench.bytes("in.iso");
     stock[..512].fill(0);
-    fs::write(bench.path().join("in.iso"), stock).unwrap();
+    bench.replace_iso(&stock);
 
     let named = assert_success(&bench.run(&["--version"]));
     let version = named.split_whitespace().nth(1).unwrap();

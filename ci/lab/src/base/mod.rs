@@ -67,6 +67,20 @@ pub struct BaseImage {
 }
 
 impl BaseImage {
+    /// The image's line in a `SHA256SUMS`.
+    pub(crate) fn checksum_line(&self) -> Result<String> {
+        let sha256sum = Command::new("sha256sum").arg(self.iso.display().to_string());
+        Ok(HostRunner::unrestricted().run(&sha256sum)?.stdout)
+    }
+
+    /// Gives `directory` the two files that the quickstart downloads.
+    pub(crate) fn download_to(&self, directory: &Path) -> Result<()> {
+        // A link, because the image is large, and nobody writes to it.
+        std::fs::hard_link(&self.iso, directory.join("proxmox-ve.iso"))
+            .context("linking the image")?;
+        write_file(directory, "SHA256SUMS", 0o644, self.checksum_line()?)
+    }
+
     /// The options with which `cias-builder build` gets the packages that this variant is to have.
     pub(crate) fn package_options(&self) -> Vec<String> {
         let mut options = Vec::new();

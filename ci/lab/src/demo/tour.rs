@@ -62,8 +62,7 @@ fn show_failover(lab: &Lab, directory: &Path) -> Result<String> {
 fn type_readme_commands(lab: &Lab, directory: &Path) -> Result<()> {
     cache::remove(directory)?;
     fs::create_dir_all(directory).with_context(|| format!("making {}", directory.display()))?;
-    fs::hard_link(&lab.base.iso, directory.join("proxmox-ve.iso"))
-        .context("linking the stand-in ISO")?;
+    lab.base.download_to(directory)?;
     fs::write(directory.join("typed.sh"), readme::quick_start_commands()?)?;
 
     let programs = lab.programs.builder.parent();

@@ -34,9 +34,7 @@ impl Workstation {
 
         let workstation = Self(root.to_owned());
         workstation.run_as_root("useradd --create-home --shell /bin/bash anna")?;
-        // A link, because the image is large, and nobody writes to it.
-        std::fs::hard_link(&lab.base.iso, workstation.home().join("proxmox-ve.iso"))
-            .context("linking the image")?;
+        lab.base.download_to(&workstation.home())?;
         base::write_file(
             &workstation.home(),
             "hash",

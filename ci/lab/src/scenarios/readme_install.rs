@@ -109,8 +109,9 @@ fn install_with_cargo(lab: &Lab, directory: &Path, builder_copy: &Path) -> Resul
     let clone = directory.join("clone");
     std::fs::create_dir_all(&clone).with_context(|| format!("making {}", clone.display()))?;
     run_script(CLONE_SCRIPT, &[&path_arg(&clone)])?;
-    let pve9_iso = lab.with_image(ImageVariant::Pve9)?.base.iso;
-    std::fs::copy(pve9_iso, clone.join("proxmox-ve.iso"))?;
+    let pve9 = lab.with_image(ImageVariant::Pve9)?.base;
+    std::fs::copy(&pve9.iso, clone.join("proxmox-ve.iso"))?;
+    std::fs::write(clone.join("SHA256SUMS"), pve9.checksum_line()?)?;
 
     for suite in ["bookworm", "trixie"] {
         let root = directory.join(suite);

@@ -236,6 +236,7 @@ impl ReaderWorkspace {
         fs::create_dir_all(bin.join("node")).unwrap();
         standins::write(&bin.join("node"));
         fs::copy(iso, here.join("proxmox-ve.iso")).unwrap();
+        look_alike::publish_checksum(&here.join("proxmox-ve.iso"));
         symlink(drift::root().join("docs"), here.join("docs")).unwrap();
         symlink(target_directory(), here.join("target")).unwrap();
         symlink(

@@ -76,6 +76,25 @@ pub fn set_mode(file: &File, mode: u32) -> Result<()> {
     chmod_result.context("setting its mode")
 }
 
+/// Lets only its owner read a file that is about to get secrets, or refuses. A drive or a pipe stays
+/// as it is.
+pub fn make_private(file: &File) -> Result<()> {
+    let metadata = file.metadata().context("reading its mode")?;
+    let is_shared = metadata.mode() & 0o077 != 0;
+    if !metadata.is_file() || !is_shared {
+        return Ok(());
+    }
+
+    match set_mode(file, 0o600) {
+        Err(error) if ErrorClass::of(&error) != ErrorClass::Refused => {
+            Err(ErrorClass::Refused.error(format!(
+                "it would hold secrets, and others could read it ({error:#}); use a file that you own"
+            )))
+        }
+        result => result,
+    }
+}
+
 /// `found` is the mode that a file has after `wanted` was set.
 fn check_privacy(wanted: u32, found: u32, file_system: Option<&str>) -> Result<()> {
     let Some(file_system) = file_system else {

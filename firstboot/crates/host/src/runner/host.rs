@@ -1,6 +1,7 @@
 //! Runs commands on this machine.
 #![expect(clippy::disallowed_methods, reason = "the one place for commands")]
 
+use std::ffi::OsStr;
 use std::io::{ErrorKind, Read, Write};
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::process::{Child, ExitStatus, Stdio};
@@ -149,8 +150,19 @@ fn execute(command: &Command, rows: Option<&[ProgramSpec]>, stop: &CancelToken) 
     collect_output(child, command, stop).with_context(|| format!("running `{}`", command.line()))
 }
 
+/// The environment variable in which `cias-builder` may get the text of a secrets file.
+pub const SECRETS_VARIABLE: &str = "CIAS_SECRETS";
+
+/// A process that does not inherit [`SECRETS_VARIABLE`], for the programs that no [`Runner`] can
+/// start.
+pub fn process_without_secrets(program: impl AsRef<OsStr>) -> std::process::Command {
+    let mut process = std::process::Command::new(program);
+    process.env_remove(SECRETS_VARIABLE);
+    process
+}
+
 fn spawn(command: &Command, rows: Option<&[ProgramSpec]>, stdin: Stdio) -> Result<Child> {
-    let mut process = std::process::Command::new(&command.program);
+    let mut process = process_without_secrets(&command.program);
     process
         .args(&command.args)
         .envs(command.env.iter().map(|(name, value)| (name, value)))

@@ -16,7 +16,7 @@ use std::time::Duration;
 use anyhow::Result;
 pub use cancel::CancelToken;
 pub use conversation::RunningCommand;
-pub use host::HostRunner;
+pub use host::{HostRunner, SECRETS_VARIABLE, process_without_secrets};
 
 pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_mins(2);
 
