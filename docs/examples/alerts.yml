@@ -9,7 +9,11 @@
 #       static_configs:
 #         - targets: ["192.168.1.11:8007", "192.168.1.12:8007", "192.168.1.13:8007"]
 #
-# The query `sum(cias_is_master)` should then give 1.
+# Unless Prometheus is in status_page.admin_networks, also give the job the token from `cias status`:
+#
+#       authorization: {credentials: TOKEN}
+#
+# The query `sum(cias_is_master)` should then give 1, and `cias_guests` must exist.
 # If you change the rules, run their tests with `promtool test rules alerts-test.yml`.
 groups:
   - name: cias

@@ -1,11 +1,13 @@
-//! The addresses that an administrator opens once the servers of a site are up. Pure.
+//! The addresses that an administrator opens once the servers of a site are up.
 
+use std::io::IsTerminal;
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::path::Path;
 
 use cias_gateway::numbers::MASTER_PORT_BLOCK;
 use cias_site::gateway::GatewayKind;
 use cias_site::{STATUS_PAGE_PORT, Site, web_console_url};
+use cias_status_page::token::PageToken;
 use serde::Serialize;
 
 use crate::io::quote;
@@ -65,4 +67,13 @@ pub(crate) fn status_page_addresses(site: &Site, master: Ipv4Addr) -> Vec<Socket
         ));
     }
     addresses
+}
+
+/// Prints the link that opens all of the status page at `page`, but only on a terminal: anything else
+/// may be the log of a pipeline.
+pub(crate) fn show_page_link(page: SocketAddrV4, token: &PageToken) {
+    if std::io::stderr().is_terminal() {
+        let link = token.link(&format!("http://{page}/"));
+        log::info!("the status page, with its token: {link}");
+    }
 }

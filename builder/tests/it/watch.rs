@@ -167,6 +167,35 @@ fn the_founders_page_is_enough_without_the_vip_the_udp_port_or_the_secrets() {
 }
 
 #[test]
+fn the_page_gets_its_token_and_only_a_terminal_shows_it() {
+    needs_root!();
+    let workstation = Workstation::new();
+    let site = cias_site::load(&workstation.dir.path().join("site.toml")).unwrap();
+    let token = cias_status_page::token::PageToken::of_site(&site.site.secrets.key).unwrap();
+    let wanted = format!("Bearer {}", token.as_str());
+    let listener = workstation.lan.enter(|| TcpListener::bind((VIP, 8007)));
+    let _page = cias_web::Server::new(listener.unwrap())
+        .start(move |request| {
+            let has_token = request.header("authorization") == Some(&wanted);
+            cias_web::Response::json(if has_token { EXAMPLE } else { "" })
+        })
+        .unwrap();
+
+    let line = "watch site.toml --until-nodes 2 --timeout 1m";
+    let logged = workstation.run(line);
+    assert!(logged.status.success(), "{logged:?}");
+    assert!(!format!("{logged:?}").contains(token.as_str()));
+
+    let typed = format!("{} {line}", env!("CARGO_BIN_EXE_cias-builder"));
+    let mut terminal = workstation.lan.command("script");
+    terminal.args(["-qec", &typed, "/dev/null"]);
+    let shown = terminal.current_dir(workstation.dir.path()).output();
+    let shown = String::from_utf8(shown.unwrap().stdout).unwrap();
+    let link = token.link(&format!("http://{VIP}:8007/"));
+    assert!(shown.contains(&link), "{shown}");
+}
+
+#[test]
 fn three_nodes_with_ceph_are_ready_only_once_it_has_a_pool() {
     needs_root!();
     let wait = "Ceph waits for OSDs on 3 nodes";
@@ -174,7 +203,10 @@ fn three_nodes_with_ceph_are_ready_only_once_it_has_a_pool() {
     page.nodes[2] = page.nodes[1].clone();
     page.promises[0].notes.push(wait.to_owned());
 
-    for (ceph, code) in [(None, 6), (Some(CephStorage::default()), 0)] {
+    // The second page is one without the token, and the third one of release 0.5.0.
+    let pool = Some(CephStorage::default());
+    for (has_pool, ceph, code) in [(false, None, 6), (true, None, 0), (false, pool, 0)] {
+        page.has_ceph_pool = has_pool;
         page.ceph = ceph;
         let workstation = Workstation::new();
         let file = workstation.dir.path().join("site.toml");
@@ -200,10 +232,11 @@ fn nodes_are_ready_only_once_proxmox_can_use_the_shared_storage_on_each() {
     for (state, code) in [("pending", 6), ("failed", 6), ("ok", 0)] {
         let mut page: Value = serde_json::from_str(EXAMPLE).unwrap();
         page["promises"][0]["state"] = state.into();
+        page["health"]["awaits_shared_storage"] = (state != "ok").into();
         if state == "pending" {
             page["promises"][0]["notes"] = vec![why].into();
         } else if state == "failed" {
-            page["findings"][0]["kind"] = "mount".into();
+            page["findings"][0]["id"] = "storage:guests@pve-1-241".into();
             page["findings"][0]["message"] = why.into();
         }
         let workstation = Workstation::new();

@@ -49,7 +49,7 @@ pub fn dispatch(cli: Cli) -> Result<()> {
             let planned = plan::plan(&root)?;
             print(output.json, &planned, || plan::format_plan(&planned))
         }
-        Command::Status(options) if options.watch => cli::status_watch::run(&options),
+        Command::Status(options) if options.watch => cli::status_watch::run(&root, &options),
         Command::Status(options) => status(&root, options.json, cli.verbosity.verbose),
         Command::StatusPage(options) => page::serve(&root, options.address),
         Command::StatusCollector => collector::run(&root),
@@ -129,7 +129,7 @@ fn status(root: &Sysroot, json: bool, is_verbose: bool) -> Result<()> {
     print_coloured(
         json,
         &status,
-        || status.to_text(is_verbose),
+        || status.clone().with_page_token(root).to_text(is_verbose),
         |palette, line| paint_status_line(&summary, palette, line),
     )
 }

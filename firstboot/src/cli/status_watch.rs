@@ -6,11 +6,13 @@ use std::time::Duration;
 use anyhow::Result;
 use cias_host::colour::Palette;
 use cias_host::outcome::ErrorClass;
+use cias_host::system::Sysroot;
 use cias_host::text::line;
 use cias_site::STATUS_PAGE_PORT;
 use cias_status_page::client::get_json;
 use cias_status_page::snapshot::Snapshot;
 use cias_status_page::terminal::Screen;
+use cias_status_page::token::PageToken;
 
 use super::StatusArgs;
 use super::print::write_stdout;
@@ -21,10 +23,14 @@ const MAX_SNAPSHOT_BYTES: usize = 64 << 20;
 /// Moves the cursor to the top, and clears the screen below it.
 const CLEAR_SCREEN: &str = "\x1b[H\x1b[J";
 
-pub(super) fn run(options: &StatusArgs) -> Result<()> {
+pub(super) fn run(root: &Sysroot, options: &StatusArgs) -> Result<()> {
     let own_page = SocketAddrV4::new(Ipv4Addr::LOCALHOST, STATUS_PAGE_PORT);
     let page = options.page.address.unwrap_or(own_page);
-    let fetch = || get_json::<Snapshot>(page, "/status.json", MAX_SNAPSHOT_BYTES);
+    let fetch = || {
+        // `cias rotate` replaces the token.
+        let token = PageToken::of_this_node(root);
+        get_json::<Snapshot>(page, "/status.json", token.as_ref(), MAX_SNAPSHOT_BYTES)
+    };
 
     let first = fetch().map_err(|error| {
         ErrorClass::TryLater.error(format!(

@@ -19,6 +19,7 @@ use cias_host::{needs_program, needs_root};
 use cias_machine::install::unattended::InstallProgress;
 use cias_site::{NodeIdentity, STATUS_PAGE_PORT};
 use cias_status_page::client::get_json;
+use cias_status_page::token::PageToken;
 use nix::sched::{CloneFlags, unshare};
 use nix::sys::stat::Mode;
 use nix::unistd::{Pid, gettid, mkfifo};
@@ -68,6 +69,10 @@ fn as_client(test: impl FnOnce(&mut TestNetwork) + Send) {
     });
 }
 
+fn page_token() -> PageToken {
+    PageToken::of_site(&site_with("").secrets.key).unwrap()
+}
+
 fn ip(arguments: &str) {
     let status = Command::new("ip").args(arguments.split(' ')).status();
     assert!(status.unwrap().success(), "ip {arguments}");
@@ -105,7 +110,8 @@ impl Member {
 
     /// Waits until `/status.json` satisfies `holds`, and returns it.
     fn wait_for(&self, what: &str, holds: impl Fn(&Value) -> bool) -> Value {
-        let fetch = || get_json::<Value>(self.page, "/status.json", usize::MAX);
+        let token = page_token();
+        let fetch = || get_json::<Value>(self.page, "/status.json", Some(&token), usize::MAX);
         let log = || self.server.node.read(PAGE_LOG);
         wait_or_report(
             || format!("{what}: {:#?}\n{}", fetch().map(|it| it.to_string()), log()),
@@ -257,10 +263,10 @@ fn each_node_shows_the_whole_cluster_and_no_secret() {
 
         assert_shows_no_secret(&members[0]);
         let (status, _) = members[0].server.node.assert_exit(0, &["status"]);
-        assert!(
-            status.contains("status page: http://10.254.0.1:8007/\n"),
-            "{status}"
-        );
+        let url = "http://10.254.0.1:8007/";
+        let line = format!("status page: {}\n", page_token().link(url));
+        assert!(status.contains(&line), "{status}");
+        assert_eq!(members[0].server.node.json(&["status"])["status_page"], url);
     });
 }
 
@@ -275,7 +281,7 @@ fn assert_shows_no_secret(member: &Member) {
         "/status.json",
         "/metrics",
     ] {
-        let (code, body) = member.curl(IN_NODES_NETWORK, path, &[]);
+        let (code, body) = member.curl(IN_NODES_NETWORK, &page_token().link(path), &[]);
         assert_eq!(code, 200, "{path}");
         shown += &body;
     }
@@ -288,6 +294,8 @@ fn assert_shows_no_secret(member: &Member) {
             .read(&format!("run/cias/status-page/{name}"));
     }
 
+    shown += &member.server.node.read(PAGE_LOG);
+
     let site = site_with("");
     for secret in [
         &site.secrets.key,
@@ -295,6 +303,7 @@ fn assert_shows_no_secret(member: &Member) {
         &site.site.root_password_hash,
         "PRIVATE KEY",
         "private-token",
+        page_token().as_str(),
     ] {
         assert!(!shown.contains(secret), "{secret}");
     }
@@ -414,6 +423,30 @@ fn only_the_networks_of_the_site_file_reach_the_page() {
             TcpStream::connect(member.page).is_err()
         });
         assert_eq!(node.json(&["status"])["status_page"], Value::Null);
+    });
+}
+
+#[test]
+fn guests_are_named_only_to_administrators_and_for_the_token_of_the_present_key() {
+    needs_root!();
+    needs_program!("curl");
+    as_client(|lan| {
+        let member = Member::started(lan, 0, ADMIN_NETWORKS);
+        member.wait_for("the guest", |it| it["guests"][0]["name"] == "web");
+        let sees_guest = |source, path: &str| member.curl(source, path, &[]).1.contains("\"web\"");
+        let old_link = page_token().link("/status.json");
+
+        assert!(sees_guest(IN_ADMIN_NETWORK, "/status.json"));
+        assert!(sees_guest(IN_NODES_NETWORK, &old_link));
+        assert!(!sees_guest(IN_NODES_NETWORK, "/status.json"));
+
+        let node = &member.server.node;
+        let new_key = "c4".repeat(32);
+        let site = node.read("etc/cias/site.toml");
+        node.write_site_text(&site.replace(&site_with("").secrets.key, &new_key));
+        let new_link = PageToken::of_site(&new_key).unwrap().link("/status.json");
+        until("the new token", || sees_guest(IN_NODES_NETWORK, &new_link));
+        assert_eq!(member.curl(IN_NODES_NETWORK, &old_link, &[]).0, 401);
     });
 }
 

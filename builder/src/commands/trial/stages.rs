@@ -13,6 +13,7 @@ use cias_site::redact::{SecretFilter, secret_values};
 use cias_site::{STATUS_PAGE_PORT, Site};
 use cias_status_page::client;
 use cias_status_page::snapshot::{Finding, Snapshot};
+use cias_status_page::token::PageToken;
 use serde::Serialize;
 
 use super::network::TrialNetwork;
@@ -290,10 +291,11 @@ impl<'a> Trial<'a> {
                 .try_for_each(|address| self.publish_ports(*address))?;
         }
 
+        let token = PageToken::of_site(&self.site.secrets.key)?;
         // Each unreachable address costs a timeout, so only one more is tried after the first.
         for address in addresses.into_iter().take(2) {
             let port = self.network.forward(address, STATUS_PAGE_PORT)?;
-            match client::get_json(port, "/status.json", MAX_SNAPSHOT_BYTES) {
+            match client::get_json(port, "/status.json", Some(&token), MAX_SNAPSHOT_BYTES) {
                 Ok(page) => return Ok(Some((address, self.show_page(page)?))),
                 Err(error) => log::debug!("{address}: {error:#}"),
             }
@@ -334,6 +336,8 @@ impl<'a> Trial<'a> {
             ports.proxmox,
             ports.ssh.port()
         ))?;
+        let token = PageToken::of_site(&self.site.secrets.key)?;
+        crate::commands::site_urls::show_page_link(ports.status_page, &token);
         self.results.ports.insert(address, ports);
         Ok(())
     }

@@ -12,11 +12,13 @@ use cias_host::outcome::ErrorClass;
 use cias_host::text;
 use cias_host::wait::Wait;
 use cias_site::{MAX_NODES, Site};
+use cias_status_page::token::PageToken;
 use clap::builder::RangedU64ValueParser;
 use clap::{ArgGroup, Args};
 use observer::SiteObserver;
 use view::SiteView;
 
+use super::site_urls::{show_page_link, status_page_addresses};
 use crate::io::{output, runner};
 use crate::source::secrets::{SecretsArgs, findings_error};
 
@@ -37,12 +39,13 @@ pub struct WatchArgs {
     /// Where the site's secrets come from.
     #[command(flatten)]
     secrets: SecretsArgs,
-    /// Do not read the secrets, and show only what the status page knows
+    /// Do not read the secrets, and show only what the status page tells without its token
     #[arg(long, conflicts_with = "secrets")]
     no_secrets: bool,
     /// End once the cluster has quorum, and N nodes are online and have finished their setup
     ///
-    /// In a site with Ceph, three or more also wait for its pool.
+    /// They must also be able to use the storage that CIAS sets up; with Ceph, from three nodes on.
+    /// Other findings are printed, and not waited for.
     #[arg(long, value_name = "N", group = "end")]
     #[arg(value_parser = RangedU64ValueParser::<usize>::new().range(1..=MAX_NODES as u64))]
     until_nodes: Option<usize>,
@@ -113,6 +116,11 @@ fn load_site(args: &WatchArgs) -> Result<Site> {
 fn follow(args: &WatchArgs, site: &Site, timeout: Duration) -> Result<SiteView> {
     let mut observer = SiteObserver::new(site);
     if !args.no_secrets {
+        let token = PageToken::of_site(&site.secrets.key)?;
+        for page in status_page_addresses(site, site.network.vip) {
+            show_page_link(page, &token);
+        }
+        observer.token = Some(token);
         observer.listen();
     }
 

@@ -10,6 +10,7 @@ use cias_site::{STATUS_PAGE_PORT, Site};
 use cias_status_page::announcement::AnnouncementListener;
 use cias_status_page::client;
 use cias_status_page::snapshot::{Node, Snapshot};
+use cias_status_page::token::PageToken;
 
 use super::MAX_SNAPSHOT_BYTES;
 use super::view::{SiteView, count_ready_nodes};
@@ -22,6 +23,7 @@ const MAX_ASKED_NODES: usize = 8;
 pub(super) struct SiteObserver<'s> {
     site: &'s Site,
     listener: Option<AnnouncementListener>,
+    pub(super) token: Option<PageToken>,
     founder: Ipv4Addr,
     /// The addresses that the site fixes, and those at which a server was seen.
     servers: BTreeSet<Ipv4Addr>,
@@ -34,6 +36,7 @@ impl<'s> SiteObserver<'s> {
         Self {
             site,
             listener: None,
+            token: None,
             founder: plan.founder.identity.address,
             servers: listed.map(|identity| identity.address).collect(),
         }
@@ -102,7 +105,8 @@ impl<'s> SiteObserver<'s> {
     }
 
     fn fetch(&self, page: SocketAddrV4) -> Result<Snapshot> {
-        let snapshot: Snapshot = client::get_json(page, "/status.json", MAX_SNAPSHOT_BYTES)?;
+        let token = self.token.as_ref();
+        let snapshot: Snapshot = client::get_json(page, "/status.json", token, MAX_SNAPSHOT_BYTES)?;
         let wanted = &self.site.site.cluster_name;
         ensure!(
             snapshot.cluster == *wanted,

@@ -1,8 +1,9 @@
 //! What the status page and the announcements together say about a site at one moment. Pure.
 
 use cias_site::{Site, ceph};
+use cias_status_page::problem::concerns_shared_storage;
 use cias_status_page::promises::{Promise, PromiseState};
-use cias_status_page::snapshot::{Node, NodeState, Snapshot};
+use cias_status_page::snapshot::{Level, Node, NodeState, Snapshot};
 use cias_status_page::terminal::{cluster_lines, node_line};
 use serde::Serialize;
 
@@ -59,7 +60,7 @@ impl SiteView {
 
     /// Whether so many `nodes` should have a pool in Ceph, and the page shows none.
     pub(crate) fn awaits_ceph(&self, site: &Site, nodes: usize) -> bool {
-        let has_pool = self.status.as_ref().is_some_and(|it| it.ceph.is_some());
+        let has_pool = self.status.as_ref().is_some_and(has_ceph_pool);
         site.ceph.enable && nodes >= ceph::MIN_NODES && !has_pool
     }
 
@@ -69,15 +70,20 @@ impl SiteView {
         let page = self
             .status
             .as_ref()
-            .filter(|it| !site.ceph.enable || it.ceph.is_some())?;
+            .filter(|it| !site.ceph.enable || has_ceph_pool(it))?;
         let writes = page.promises.iter().find(|it| it.name == Promise::Writes)?;
-        if writes.state < PromiseState::Pending || writes.state == PromiseState::Warning {
-            return None;
-        }
-        // All findings about writes have this kind.
-        let finding = page.findings.iter().find(|it| it.kind == "mount");
+
+        let findings = page.findings.iter();
+        let finding = findings
+            .filter(|it| it.id.as_deref().is_some_and(concerns_shared_storage))
+            .max_by_key(|it| it.level);
+        let is_awaited = page.health.awaits_shared_storage.unwrap_or_else(|| {
+            finding.is_some_and(|it| it.level == Level::Error)
+                || matches!(writes.state, PromiseState::Pending | PromiseState::Unknown)
+        });
+
         let reason = finding.map(|it| &it.message).or(writes.notes.first());
-        Some(reason.map_or("`cias doctor` on a node says why", String::as_str))
+        is_awaited.then(|| reason.map_or("`cias doctor` on a node says why", String::as_str))
     }
 
     /// The likeliest reason why too few nodes are ready.
@@ -94,6 +100,11 @@ impl SiteView {
             None => "no other server is heard: check that it has booted the ISO".to_owned(),
         }
     }
+}
+
+/// The nodes of release 0.5.0 have only `ceph`.
+fn has_ceph_pool(page: &Snapshot) -> bool {
+    page.has_ceph_pool || page.ceph.is_some()
 }
 
 /// No node is ready while the cluster's quorum is missing or unknown.
@@ -134,6 +145,30 @@ mod tests {
         assert_eq!(ready_after(|it| it.nodes[1].state = NodeState::Starting), 1);
         assert_eq!(ready_after(|it| it.election.has_quorum = None), 0);
         assert_eq!(ready_after(|it| it.sources.nodes = None), 0);
+    }
+
+    #[test]
+    fn only_the_storage_that_cias_sets_up_is_waited_for() {
+        let site = cias_site::testing::example_site();
+        for (id, state, node_awaits, is_awaited) in [
+            ("storage:nas@a", PromiseState::Failed, Some(false), false),
+            ("storage:nas@a", PromiseState::Pending, Some(false), false),
+            ("storage:nas@a", PromiseState::Failed, Some(true), true),
+            // A node of release 0.5.0.
+            ("storage:nas@a", PromiseState::Failed, None, false),
+            ("storage:nas@a", PromiseState::Pending, None, true),
+            ("write@a", PromiseState::Failed, None, true),
+        ] {
+            let mut page = example();
+            page.promises[0].state = state;
+            page.findings[0].id = Some(id.to_owned());
+            page.findings[0].level = Level::Error;
+            page.health.awaits_shared_storage = node_awaits;
+
+            let view = SiteView::new(Ok(page), Vec::new());
+            let is_waiting = view.storage_obstacle(&site).is_some();
+            assert_eq!(is_waiting, is_awaited, "{id} {state:?} {node_awaits:?}");
+        }
     }
 
     #[test]

@@ -32,6 +32,7 @@ use cias_status_page::readings::{
     ServerProgress,
 };
 use cias_status_page::snapshot::{Disk, DiskState, Event, Level, Storage};
+use cias_status_page::token::{PageToken, TOKEN_FILE};
 use serde_json::json;
 
 use crate::loops::run_program;
@@ -91,7 +92,7 @@ impl BenchNode {
             .collect()
     }
 
-    fn root(self) -> Sysroot {
+    pub(super) fn root(self) -> Sysroot {
         Sysroot::new(format!("{BASE_DIRECTORY}/{}", self.0))
     }
 
@@ -153,7 +154,10 @@ pub fn create(site: &Path) -> Result<()> {
     for node in BenchNode::all() {
         files::create_dir(&node.root().path(READINGS_DIR), 0o755)?;
     }
+    let loaded = cias_site::load(site)?.site;
+    let token = PageToken::of_site(&loaded.secrets.key)?;
     for node in BenchNode::others() {
+        files::write(&node.root().path(TOKEN_FILE), token.as_str(), 0o644)?;
         let settings = PageSettings {
             is_enabled: true,
             networks: vec![(node.address(), 24)],
@@ -163,7 +167,7 @@ pub fn create(site: &Path) -> Result<()> {
         Reading::now(events_of(node)).publish(&node.root())?;
     }
 
-    let cluster_name = cias_site::load(site)?.site.site.cluster_name;
+    let cluster_name = loaded.site.cluster_name;
     write_masters_state(site, &cluster_name)?;
     write_members(&cluster_name)?;
     write_guests()?;

@@ -12,6 +12,7 @@ use cias_host::runner::HostRunner;
 use cias_host::wait::Wait;
 use cias_status_page::client::get_json;
 use cias_status_page::snapshot::{GuestState, Level, Snapshot};
+use cias_status_page::token::PageToken;
 use serde::{Deserialize, Serialize};
 
 use super::cluster::{self, BenchNode, GUEST_COUNT, NODE_COUNT};
@@ -170,7 +171,12 @@ fn flood() -> Result<()> {
 
 /// The figures of a page that lacks its data would mean nothing.
 fn check_snapshot() -> Result<()> {
-    let snapshot: Snapshot = get_json(BenchNode::MASTER.page(), "/status.json", usize::MAX)?;
+    let snapshot: Snapshot = get_json(
+        BenchNode::MASTER.page(),
+        "/status.json",
+        Some(&master_token()?),
+        usize::MAX,
+    )?;
     ensure!(
         snapshot.health.level == Level::Ok,
         "the page has findings: {:?}",
@@ -201,9 +207,14 @@ fn time_request(path: &str) -> Result<f64> {
     Ok(started.elapsed().as_secs_f64())
 }
 
+fn master_token() -> Result<PageToken> {
+    PageToken::of_this_node(&BenchNode::MASTER.root()).context("reading the page's token")
+}
+
 /// The Master's whole response to a request for `path`.
 fn fetch(path: &str) -> Result<String> {
     let mut stream = TcpStream::connect(BenchNode::MASTER.page())?;
+    let path = master_token()?.link(path);
     stream.write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes())?;
 
     let mut response = String::new();

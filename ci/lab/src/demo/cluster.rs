@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use cias_host::interrupt::Interrupt;
+use cias_status_page::token::PageToken;
 use toml_edit::{DocumentMut, value};
 
 use super::control::{ControlSocket, DemoReply, DemoRequest};
@@ -54,9 +55,12 @@ pub fn run_cluster(lab: &Lab, work: &Path, uses_ceph: bool) -> Result<()> {
     }
 
     let page = relay::start(&net, status_page_addresses(rack.vip(), nodes)?)?;
+    let site_key = rack.site["site"]["secrets"]["key"].as_str();
+    let token = PageToken::of_site(site_key.context("finding the site key")?)?;
+    let link = token.link(&format!("http://{page}/"));
     println!(
         "\nThree servers are forming a cluster, which takes a few minutes. Watch them at\n\n  \
-         http://{page}/\n\n{INSTRUCTIONS}"
+         {link}\n\n{INSTRUCTIONS}"
     );
 
     while interrupt.check().is_ok() {

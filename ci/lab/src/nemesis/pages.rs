@@ -7,7 +7,6 @@ use serde::Deserialize;
 
 use super::observer::{NodeCommand, Observer};
 use super::rules::BlockedDisk;
-use crate::rack::STATUS_PAGE_PORT;
 
 /// How often the pages are requested while a disk is blocked, and how long each may take.
 const REQUEST_INTERVAL: Duration = Duration::from_secs(5);
@@ -34,8 +33,7 @@ struct Health {
 impl PageRequests {
     /// Each node is asked on its loopback interface, so a node that is cut off answers too.
     pub(super) fn send(observer: &Observer, disk: BlockedDisk) -> Result<Self> {
-        let print_url = observer.rack.shell().print_url;
-        let line = format!("{print_url} http://127.0.0.1:{STATUS_PAGE_PORT}/status.json");
+        let line = observer.rack.shell().print_status_page("/status.json");
         let mut commands = Vec::new();
         for node in 0..observer.rack.servers.len() {
             commands.extend(observer.start(node, &line)?);

@@ -53,6 +53,19 @@ pub(crate) struct PlatformShell {
     pub(crate) add_nas_directory: &'static str,
 }
 
+impl PlatformShell {
+    /// The command by which a node prints `path` of its own status page, with the token. Earlier
+    /// releases have none, and ignore it.
+    pub(crate) fn print_status_page(&self, path: &str) -> String {
+        let token = format!("$(cat {} 2>/dev/null)", cias_status_page::token::TOKEN_FILE);
+        format!(
+            "{} \"http://127.0.0.1:{}{path}?token={token}\"",
+            self.print_url,
+            super::STATUS_PAGE_PORT
+        )
+    }
+}
+
 const PVE3_SHELL: PlatformShell = PlatformShell {
     damage_database: "service pve-cluster stop && echo rubbish >/var/lib/pve-cluster/config.db && sync \
         && ! service pve-cluster start",

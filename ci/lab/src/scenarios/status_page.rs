@@ -203,8 +203,8 @@ fn watch_the_master_die(rack: &Rack, browser: &Browser) -> Result<()> {
     rack.servers[3 - last].power_off()?;
     wait_for_text(rack, browser, "#connection-lost", "")?;
     let own_page = format!(
-        "{} http://127.0.0.1:{STATUS_PAGE_PORT}/ | grep 'data-kind=\"no-master\"'",
-        rack.shell().print_url
+        "{} | grep 'data-kind=\"no-master\"'",
+        rack.shell().print_status_page("/")
     );
     rack.wait_on(last, &own_page)?;
     rack.note("the page at the VIP says that it is stale, and the last node still serves its own");

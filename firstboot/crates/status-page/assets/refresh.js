@@ -71,4 +71,9 @@ async function refreshForever() {
   setTimeout(refreshForever, REFRESH_INTERVAL_MS);
 }
 
+// The server has moved the link's token into a cookie. In the address it would get into screenshots.
+const address = new URL(location.href);
+address.searchParams.delete("token");
+history.replaceState(null, "", address);
+
 setTimeout(refreshForever, REFRESH_INTERVAL_MS);

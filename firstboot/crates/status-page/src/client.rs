@@ -7,6 +7,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use serde::de::DeserializeOwned;
 
+use crate::token::PageToken;
+
 /// A node on the LAN that takes longer to accept a connection is off.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -17,17 +19,22 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 pub fn get_json<T: DeserializeOwned>(
     server: SocketAddrV4,
     path: &str,
+    token: Option<&PageToken>,
     max_bytes: usize,
 ) -> Result<T> {
-    download(server, path, max_bytes)
+    let authorization = token.map(|it| format!("Authorization: Bearer {}\r\n", it.as_str()));
+    let authorization = authorization.unwrap_or_default();
+    let request = format!("GET {path} HTTP/1.0\r\nHost: {server}\r\n{authorization}\r\n");
+
+    download(server, &request, max_bytes)
         .and_then(|response| Ok(serde_json::from_slice(body_of(&response)?)?))
         .with_context(|| format!("fetching http://{server}{path}"))
 }
 
 /// The whole response. With HTTP/1.0, it ends when the server closes the connection.
-fn download(server: SocketAddrV4, path: &str, max_bytes: usize) -> Result<Vec<u8>> {
+fn download(server: SocketAddrV4, request: &str, max_bytes: usize) -> Result<Vec<u8>> {
     let mut stream = TcpStream::connect_timeout(&server.into(), CONNECT_TIMEOUT)?;
-    stream.write_all(format!("GET {path} HTTP/1.0\r\nHost: {server}\r\n\r\n").as_bytes())?;
+    stream.write_all(request.as_bytes())?;
 
     let deadline = Instant::now() + RESPONSE_TIMEOUT;
     let mut response = Vec::new();
@@ -60,6 +67,10 @@ fn body_of(response: &[u8]) -> Result<&[u8]> {
     ensure!(
         status != 403,
         "the page refuses this computer (403): add its address to status_page.admin_networks"
+    );
+    ensure!(
+        status != 401,
+        "the page refuses the token (401): use the site's present key, which `cias rotate` replaces"
     );
     ensure!(status == 200, "found the HTTP status {status}, wanted 200");
     Ok(&response[head_length..])

@@ -14,10 +14,11 @@ use self::lists::{DiskList, GuestList, Totals};
 use crate::format;
 use crate::snapshot::{Level, Node, Snapshot};
 
-const TEMPLATES: [(&str, &str); 8] = [
+const TEMPLATES: [(&str, &str); 9] = [
     ("parts.html", include_str!("../templates/parts.html")),
     ("page.html", include_str!("../templates/page.html")),
     ("summary.html", include_str!("../templates/summary.html")),
+    ("verdict.html", include_str!("../templates/verdict.html")),
     ("nodes.html", include_str!("../templates/nodes.html")),
     ("election.html", include_str!("../templates/election.html")),
     ("storage.html", include_str!("../templates/storage.html")),
@@ -122,6 +123,7 @@ impl HtmlRenderer {
             now => snapshot.time,
             cluster => snapshot.cluster,
             served_by => snapshot.served_by,
+            is_verdict_only => snapshot.is_verdict_only,
             health => snapshot.health,
             promises => snapshot.promises,
             findings => snapshot.findings,

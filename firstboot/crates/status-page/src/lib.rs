@@ -3,6 +3,7 @@
 //! A collector that runs as root publishes [`readings`] in `/run`. The unprivileged [`server`] adds
 //! the other nodes' reports, and makes a [`snapshot`] of them when somebody asks for it.
 
+mod access;
 pub mod announcement;
 mod assemble;
 pub mod client;
@@ -21,3 +22,5 @@ pub mod terminal;
 #[cfg(test)]
 mod testing;
 pub mod timeline;
+pub mod token;
+mod verdict;

@@ -15,8 +15,27 @@ pub(crate) struct Metrics<'a>(pub(crate) &'a Snapshot);
 impl Display for Metrics<'_> {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let snapshot = self.0;
+        VerdictMetrics(snapshot).fmt(out)?;
+
+        if is_served_by_master(snapshot) {
+            let writer = &mut GaugeWriter { out, name: "" };
+            write_storage(writer, snapshot)?;
+            write_ceph(writer, snapshot)?;
+            write_disks(writer, snapshot)?;
+            write_guests(writer, snapshot)?;
+        }
+        Ok(())
+    }
+}
+
+/// The metrics that need no token: the verdict and the nodes' states.
+pub(crate) struct VerdictMetrics<'a>(pub(crate) &'a Snapshot);
+
+impl Display for VerdictMetrics<'_> {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let snapshot = self.0;
         let writer = &mut GaugeWriter { out, name: "" };
-        let is_master = snapshot.election.master.as_ref() == Some(&snapshot.served_by);
+        let is_master = is_served_by_master(snapshot);
 
         writer.begin("info", "The cluster, and the node that answers.")?;
         let labels = [
@@ -35,14 +54,14 @@ impl Display for Metrics<'_> {
         write_election(writer, snapshot)?;
         if is_master {
             write_promises(writer, snapshot)?;
-            write_storage(writer, snapshot)?;
-            write_ceph(writer, snapshot)?;
             write_nodes(writer, snapshot)?;
-            write_disks(writer, snapshot)?;
-            write_guests(writer, snapshot)?;
         }
         Ok(())
     }
+}
+
+fn is_served_by_master(snapshot: &Snapshot) -> bool {
+    snapshot.election.master.as_ref() == Some(&snapshot.served_by)
 }
 
 struct GaugeWriter<'a, 'b> {

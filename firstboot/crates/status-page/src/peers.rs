@@ -5,12 +5,13 @@
 //! of nodes, not with its square.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use cias_host::parallel::parallel_map;
 use cias_host::system::Sysroot;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::client::get_json;
@@ -22,6 +23,7 @@ use crate::readings::{
 use crate::snapshot::{CephStorage, Event, Storage};
 use crate::survival::SurvivalReading;
 use crate::timeline::merge_events;
+use crate::token::PageToken;
 
 pub(crate) const NODE_REPORT_PATH: &str = "/peer/node.json";
 pub(crate) const TIMELINE_PATH: &str = "/peer/events.json";
@@ -311,13 +313,29 @@ impl PeerPoller {
         if !targets.is_master
             && let Some(master) = targets.master
         {
-            let master = SocketAddrV4::new(master, self.port);
             // A Master that does not answer shows in the election.
-            if let Ok(events) = get_json::<Vec<Event>>(master, TIMELINE_PATH, MAX_REPORT_BYTES) {
+            if let Some(events) = self.fetch::<Vec<Event>>(master, TIMELINE_PATH) {
                 merge_events(&mut self.lock().reports.timeline, events);
             }
         }
         u32::try_from(targets.others.len()).unwrap_or(u32::MAX)
+    }
+
+    fn fetch<T: DeserializeOwned>(&self, node: Ipv4Addr, path: &str) -> Option<T> {
+        let token = PageToken::of_this_node(&self.root)?;
+        let server = SocketAddrV4::new(node, self.port);
+        get_json(server, path, Some(&token), MAX_REPORT_BYTES).ok()
+    }
+
+    /// Only for release 0.5.0, whose nodes poll without a token, and show anybody the same reports.
+    pub(crate) fn is_node_without_token(&self, peer: IpAddr) -> bool {
+        let nodes = PollTargets::read(&self.root).others;
+        let Some(node) = nodes.into_iter().find(|node| *node == peer) else {
+            return false;
+        };
+        let report = self.fetch::<NodeReport>(node, NODE_REPORT_PATH);
+        let reading = report.and_then(|report| report.node);
+        reading.is_some_and(|it| it.value.progress.version.starts_with("0.5."))
     }
 
     fn fetch_reports(&self, addresses: &BTreeSet<Ipv4Addr>, is_viewed: bool) {
@@ -329,9 +347,8 @@ impl PeerPoller {
         let addresses: Vec<Ipv4Addr> = addresses.iter().copied().collect();
 
         let answered = parallel_map(&addresses, MAX_PARALLEL_REQUESTS, |address| {
-            let server = SocketAddrV4::new(*address, self.port);
             // A node of an earlier release has no page. What a report would add is shown as unknown.
-            let report = get_json(server, &path, MAX_REPORT_BYTES).ok()?;
+            let report = self.fetch(*address, &path)?;
             self.lock().reports.add(report)
         });
 

@@ -26,6 +26,15 @@ pub fn storage_problem_id(name: &str) -> String {
     format!("storage:{name}")
 }
 
+/// Whether the problem `id` keeps a node from using the storage that CIAS sets up. Scripts wait for
+/// these alone, because the promise `writes` also covers guests, and the storages of others.
+pub fn concerns_shared_storage(id: &str) -> bool {
+    let on_any_node = id.split('@').next().unwrap_or_default();
+    let storages = ["a_mfs", "guests", "cephfs"].map(storage_problem_id);
+    [WRITE_PROBLEM, "ceph-writes", "ceph-access"].contains(&on_any_node)
+        || storages.iter().any(|it| it == on_any_node)
+}
+
 /// Nothing stays pending for longer.
 pub const OVERDUE_AGE: Duration = Duration::from_hours(12);
 

@@ -87,6 +87,9 @@ pub struct PageSettings {
     pub cluster: String,
     /// Who may connect, each as address and prefix length.
     pub networks: Vec<(Ipv4Addr, u8)>,
+    /// Those of `networks` that see the whole page without its token.
+    #[serde(default)]
+    pub admin_networks: Vec<(Ipv4Addr, u8)>,
     /// The gateway VM's WAN addresses, behind which the guests are. They may not connect.
     #[serde(default)]
     pub nat_addresses: Vec<Ipv4Addr>,

@@ -9,9 +9,10 @@ use cias_host::{clock, files, logging};
 use cias_web::layout::{self, SECURITY_HEADERS};
 use cias_web::{Bytes, Request, Response, StatusCode};
 
+use crate::access::{AccessList, Credential};
 use crate::assemble::Inputs;
 use crate::html::{self, HtmlRenderer, Page};
-use crate::metrics::{METRICS_CONTENT_TYPE, Metrics};
+use crate::metrics::{METRICS_CONTENT_TYPE, Metrics, VerdictMetrics};
 use crate::peers::{NODE_REPORT_PATH, NodeReport, PeerPoller, TIMELINE_PATH, VIEWED_QUERY};
 use crate::readings::VIEWED_MARKER;
 use crate::snapshot::Snapshot;
@@ -64,19 +65,23 @@ impl Routes {
         })
     }
 
-    pub(crate) fn respond(&self, request: &Request) -> Response {
-        let mut response = self.route(request).unwrap_or_else(|error| {
+    pub(crate) fn respond(&self, request: &Request, access: &AccessList) -> Response {
+        let credential = access.credential_of(request);
+        let mut response = self.route(request, credential).unwrap_or_else(|error| {
             logging::record_error(&format!("{}: {error:#}", request.path()));
             Response::error(StatusCode::INTERNAL_SERVER_ERROR)
         });
 
+        if let Some(cookie) = access.cookie_for(request) {
+            response = response.with_header("set-cookie", &cookie);
+        }
         for (name, value) in SECURITY_HEADERS {
             response = response.with_header(name, value);
         }
         response
     }
 
-    fn route(&self, request: &Request) -> Result<Response> {
+    fn route(&self, request: &Request, credential: Credential) -> Result<Response> {
         if !request.is_get_or_head() {
             let response = Response::error(StatusCode::METHOD_NOT_ALLOWED);
             return Ok(response.with_header("allow", "GET, HEAD"));
@@ -86,17 +91,41 @@ impl Routes {
         if let Some(asset) = layout::asset(path).or_else(|| html::asset(path)) {
             return Ok(Response::bytes(asset.content_type, asset.body));
         }
+        let has_token = credential == Credential::Valid;
         if let Some(page) = Page::at(path) {
-            let cached = self.snapshot_for_viewer();
-            let html = self
-                .renderer
-                .render(page, &cached.snapshot, &request.query())?;
+            let snapshot = &self.snapshot_for_viewer().snapshot;
+            let query = request.query();
+            let html = if has_token {
+                self.renderer.render(page, snapshot, &query)?
+            } else {
+                let verdict = snapshot.verdict_only();
+                self.renderer.render(Page::Overview, &verdict, &query)?
+            };
             return Ok(Response::html(html));
+        }
+        // A program would not notice that it gets less than before, and its alerts would fall silent.
+        if credential == Credential::Wrong {
+            return Ok(token_refusal());
         }
 
         Ok(match path {
-            "/status.json" => Response::json(self.snapshot_for_viewer().json()?),
-            "/metrics" => Response::bytes(METRICS_CONTENT_TYPE, self.snapshot().metrics()),
+            "/status.json" if has_token => Response::json(self.snapshot_for_viewer().json()?),
+            "/status.json" => {
+                let verdict = self.snapshot_for_viewer().snapshot.verdict_only();
+                Response::json(serde_json::to_vec(&verdict)?)
+            }
+            "/metrics" if has_token => {
+                Response::bytes(METRICS_CONTENT_TYPE, self.snapshot().metrics())
+            }
+            "/metrics" => {
+                let metrics = VerdictMetrics(&self.snapshot().snapshot).to_string();
+                Response::bytes(METRICS_CONTENT_TYPE, metrics)
+            }
+            NODE_REPORT_PATH | TIMELINE_PATH
+                if !has_token && !self.poller.is_node_without_token(request.peer().ip()) =>
+            {
+                token_refusal()
+            }
             NODE_REPORT_PATH => {
                 if request.raw_query() == VIEWED_QUERY {
                     self.mark_viewed();
@@ -147,3 +176,13 @@ impl Routes {
         }
     }
 }
+
+fn token_refusal() -> Response {
+    let text =
+        "401 Unauthorized: give the token of the link that `cias status` prints on a node.\n";
+    let response = Response::text(text).with_status(StatusCode::UNAUTHORIZED);
+    response.with_header("www-authenticate", "Bearer")
+}
+
+#[cfg(test)]
+mod tests;

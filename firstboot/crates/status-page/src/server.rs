@@ -1,17 +1,18 @@
-//! Opens and closes the page's port as the settings say, and decides who may connect.
+//! Opens and closes the page's port as the settings say.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4, TcpListener};
+use std::net::{IpAddr, SocketAddr, SocketAddrV4, TcpListener};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use cias_host::system::Sysroot;
 use cias_web::{Limits, Rejection, RunningServer, Server};
-use ipnet::Ipv4Net;
 
+use crate::access::AccessList;
 use crate::peers::PeerPoller;
 use crate::readings::{PageSettings, Reading};
 use crate::routes::Routes;
+use crate::token::PageToken;
 
 /// A flood of refused connections must not fill the log.
 const REJECTION_LOG_INTERVAL: Duration = Duration::from_mins(1);
@@ -21,7 +22,7 @@ pub struct StatusServer {
     root: Sysroot,
     address: SocketAddrV4,
     routes: Arc<Routes>,
-    access: Arc<RwLock<AccessList>>,
+    access: Arc<RwLock<Arc<AccessList>>>,
     running: Option<RunningServer>,
 }
 
@@ -50,16 +51,8 @@ impl StatusServer {
             return Ok(());
         }
 
-        let mut networks = Vec::new();
-        for (address, prefix) in settings.networks {
-            networks.push(Ipv4Net::new(address, prefix)?);
-        }
-        // A member may have an address that was given by hand, or by an earlier site file.
-        networks.extend(settings.members.iter().map(|it| Ipv4Net::from(it.address)));
-        *self.access.write().unwrap_or_else(PoisonError::into_inner) = AccessList {
-            networks,
-            nat_addresses: settings.nat_addresses,
-        };
+        let access = AccessList::new(settings, PageToken::of_this_node(&self.root))?;
+        *self.access.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(access);
 
         if self.running.is_none() {
             self.running = Some(self.listen()?);
@@ -73,6 +66,8 @@ impl StatusServer {
             .with_context(|| format!("listening on {}", self.address))?;
         let routes = Arc::clone(&self.routes);
         let access = Arc::clone(&self.access);
+        let access = move || Arc::clone(&access.read().unwrap_or_else(PoisonError::into_inner));
+        let access_for_requests = access.clone();
         let logged_at = Mutex::default();
 
         Server::new(listener)
@@ -83,32 +78,9 @@ impl StatusServer {
                 handler_threads: 2,
                 ..Limits::default()
             })
-            .accept_only(
-                move |peer| {
-                    let access = access.read().unwrap_or_else(PoisonError::into_inner);
-                    access.allows(peer)
-                },
-                explain_refusal,
-            )
+            .accept_only(move |peer| access().may_connect(peer), explain_refusal)
             .on_rejection(move |peer, why| log_rejection(&logged_at, peer, why))
-            .start(move |request| routes.respond(request))
-    }
-}
-
-#[derive(Default)]
-struct AccessList {
-    networks: Vec<Ipv4Net>,
-    /// These are refused even inside `networks`.
-    nat_addresses: Vec<Ipv4Addr>,
-}
-
-impl AccessList {
-    fn allows(&self, peer: IpAddr) -> bool {
-        let IpAddr::V4(peer) = peer else {
-            return false;
-        };
-        let is_listed = self.networks.iter().any(|network| network.contains(&peer));
-        peer.is_loopback() || (is_listed && !self.nat_addresses.contains(&peer))
+            .start(move |request| routes.respond(request, &access_for_requests()))
     }
 }
 

@@ -22,6 +22,12 @@ pub struct Snapshot {
     pub cluster: String,
     /// The node that has made this snapshot.
     pub served_by: String,
+    /// Whether all but the verdict and the nodes' states is left out, for lack of the token.
+    #[serde(default)]
+    pub is_verdict_only: bool,
+    /// Whether there is a `ceph`, or would be with the token. Scripts wait for it.
+    #[serde(default)]
+    pub has_ceph_pool: bool,
     pub health: Health,
     #[serde(default)]
     pub promises: Vec<PromiseStatus>,
@@ -62,6 +68,10 @@ pub struct Health {
     /// not say so.
     #[serde(default)]
     pub is_cluster_pending: bool,
+    /// Whether some node cannot use the storage that CIAS sets up, or is not known to. The nodes of
+    /// release 0.5.0 do not say.
+    #[serde(default)]
+    pub awaits_shared_storage: Option<bool>,
 }
 
 /// Whether the whole site keeps a promise.

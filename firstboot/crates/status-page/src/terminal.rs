@@ -90,6 +90,10 @@ impl Screen {
     }
 
     fn add_summary(&mut self, snapshot: &Snapshot) {
+        if snapshot.is_verdict_only {
+            self.add_plain("Findings, guests and events need the page's token, which root on a node and the site's secrets have.");
+            return;
+        }
         self.add_plain("");
         self.add_plain(format!(
             "Master   {}",

@@ -292,6 +292,18 @@ impl NodeStatus {
         }
     }
 
+    /// Makes a link with the token of the page's URL, if this user may read the token. That is only
+    /// for a person: the login banner, the JSON and a support bundle are passed on.
+    #[must_use]
+    pub fn with_page_token(mut self, root: &Sysroot) -> Self {
+        if let Some(url) = &mut self.status_page_url
+            && let Some(token) = cias_status_page::token::PageToken::of_this_node(root)
+        {
+            *url = token.link(url);
+        }
+        self
+    }
+
     /// Adds the guests, which costs a read of each one's configuration.
     #[must_use]
     pub fn with_guests(mut self, root: &Sysroot) -> Self {
@@ -441,10 +453,14 @@ fn remedy_for(overall: OverallState) -> Option<String> {
     Some(sentence.to_owned())
 }
 
-/// Does a process hold the journal's lock? This reads `/proc/locks`, because trying to lock could
-/// make a run that begins just now find the lock taken.
 pub fn is_journal_locked(root: &Sysroot) -> bool {
-    let Ok(lock) = std::fs::metadata(root.path(journal::JOURNAL_LOCK_FILE)) else {
+    is_locked(root, journal::JOURNAL_LOCK_FILE)
+}
+
+/// Does a process hold the lock of this `file`? This reads `/proc/locks`, because trying to lock
+/// could make a process that begins just now find the lock taken.
+pub(crate) fn is_locked(root: &Sysroot, file: &str) -> bool {
+    let Ok(lock) = std::fs::metadata(root.path(file)) else {
         return false;
     };
     let major = nix::sys::stat::major(lock.dev());

@@ -14,6 +14,7 @@ use cias_state::repeated_error::RepeatedError;
 use cias_state::runtime::RUN_DIR;
 use cias_status_page::readings::{PageSettings, READINGS_DIR, Reading, VIEWED_MARKER};
 use cias_status_page::server::StatusServer;
+use cias_status_page::token::{PageToken, TOKEN_FILE};
 use nix::fcntl::Flock;
 use nix::unistd::{self, Gid, Uid};
 
@@ -63,6 +64,17 @@ pub(super) fn url(root: &Sysroot, address: Option<Ipv4Addr>) -> Option<String> {
     settings
         .is_enabled
         .then(|| format!("http://{address}:{STATUS_PAGE_PORT}/"))
+}
+
+/// Hands the token to the server, which may not read the site key.
+pub(super) fn publish_token(root: &Sysroot, token: &PageToken) -> Result<()> {
+    let file = root.path(TOKEN_FILE);
+    files::write(&file, token.as_str(), 0o600)?;
+    // Only a test starts the collector as another user.
+    if unistd::geteuid().is_root() {
+        files::set_owner(&file, (NOBODY, NOBODY))?;
+    }
+    Ok(())
 }
 
 /// Serves the page until the program is replaced.

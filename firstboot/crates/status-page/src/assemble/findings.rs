@@ -176,5 +176,6 @@ pub(super) fn health(
         level,
         summary,
         is_cluster_pending: results.is_cluster_pending(),
+        awaits_shared_storage: Some(results.awaits_shared_storage()),
     }
 }

@@ -70,6 +70,8 @@ impl Inputs {
             promises: promises.into(),
             cluster: self.settings.cluster,
             served_by: self.own_name,
+            is_verdict_only: false,
+            has_ceph_pool: self.reports.ceph.is_some(),
             findings,
             nodes,
             election,

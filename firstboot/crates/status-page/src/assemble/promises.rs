@@ -4,7 +4,10 @@
 use std::collections::BTreeSet;
 
 use super::{Inputs, fresh_value_of};
-use crate::problem::{FindingKind, NO_MASTER_PROBLEM, NO_QUORUM_PROBLEM, UNREACHABLE_PROBLEM};
+use crate::problem::{
+    FindingKind, NO_MASTER_PROBLEM, NO_QUORUM_PROBLEM, STORAGES_PROBLEM, UNREACHABLE_PROBLEM,
+    concerns_shared_storage,
+};
 use crate::promises::{COPIES_PROBLEM, HealthReading, Problem, Promise, PromiseState, problems_in};
 use crate::snapshot::{Finding, Node, NodeState, PromiseStatus};
 
@@ -67,6 +70,19 @@ impl<'a> SiteResults<'a> {
     pub(super) fn is_cluster_pending(&self) -> bool {
         self.problems()
             .any(|(_, of, it)| of == Promise::Cluster && it.state == PromiseState::Pending)
+    }
+
+    pub(super) fn awaits_shared_storage(&self) -> bool {
+        let is_awaited = |it: &Problem| match it.state {
+            // Until a node has checked its storages once, nothing is known of them.
+            PromiseState::Pending if it.name() == STORAGES_PROBLEM => true,
+            PromiseState::Pending | PromiseState::Unknown | PromiseState::Failed => {
+                concerns_shared_storage(&it.id)
+            }
+            // A storage with a warning is slow, but works.
+            _ => false,
+        };
+        !self.missing.is_empty() || self.problems().any(|(_, _, it)| is_awaited(it))
     }
 
     /// Causes come before their effects.

@@ -200,6 +200,47 @@ fn a_problem_of_the_cluster_travels_in_words_that_release_0_3_knows() {
 }
 
 #[test]
+fn scripts_wait_only_for_the_storage_that_cias_sets_up() {
+    for (id, state, is_awaited) in [
+        ("storage:nas@node-1", PromiseState::Failed, false),
+        ("waits:101@node-1", PromiseState::Failed, false),
+        ("storages@node-1", PromiseState::Unknown, false),
+        ("storages@node-1", PromiseState::Pending, true),
+        ("write@node-1", PromiseState::Pending, true),
+        ("storage:guests@node-1", PromiseState::Failed, true),
+        ("ceph-writes", PromiseState::Unknown, true),
+        ("ceph-writes", PromiseState::Warning, false),
+        ("ceph-writes", PromiseState::Acknowledged, false),
+    ] {
+        let mut inputs = healthy_cluster(2, 0);
+        let report = inputs.reports.nodes.get_mut("node-1").unwrap();
+        let results = &mut report.health.as_mut().unwrap().value.results;
+        results.push(ProbeResult {
+            promise: Promise::Writes,
+            probe: String::new(),
+            problems: vec![Problem::new(state, id, "")],
+        });
+
+        let health = inputs.into_snapshot(0).verdict_only().health;
+        let wanted = Some(is_awaited);
+        assert_eq!(health.awaits_shared_storage, wanted, "{id} {state:?}");
+    }
+}
+
+#[test]
+fn a_script_without_the_token_learns_whether_ceph_has_a_pool() {
+    for has_pool in [false, true] {
+        let mut inputs = healthy_cluster(3, 0);
+        inputs.reports.ceph =
+            has_pool.then(|| Reading::now(crate::snapshot::CephStorage::default()));
+
+        let verdict = inputs.into_snapshot(0).verdict_only();
+        assert_eq!(verdict.has_ceph_pool, has_pool);
+        assert!(verdict.ceph.is_none());
+    }
+}
+
+#[test]
 fn a_node_that_has_never_read_its_cluster_does_not_call_it_fine() {
     let mut inputs = healthy_cluster(1, 0);
     inputs.cluster = None;

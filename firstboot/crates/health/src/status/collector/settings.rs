@@ -10,13 +10,16 @@ use cias_host::files;
 use cias_host::system::Sysroot;
 use cias_setup::management_files::{LOCAL_INVENTORY_DIR, network, wan};
 use cias_site::gateway::GatewayKind;
-use cias_site::{Site, installed, web_console_url};
+use cias_site::{Network, Site, installed, web_console_url};
 use cias_state::events::EVENT_SPOOL_DIR;
 use cias_state::pause::LEFT_MARKER;
 use cias_state::shared_storage::SharedStorage;
 use cias_status_page::readings::{Member, PageSettings, Reading};
 use cias_status_page::snapshot::Link;
+use cias_status_page::token::PageToken;
 use cias_storage::moosefs::web;
+
+use crate::status::page;
 
 /// A file's inode and time of change, which each write and each `chmod` alter.
 type FileVersion = Option<(u64, i64, i64)>;
@@ -57,6 +60,7 @@ impl SiteLoader {
         } else {
             files::remove_dir_all(&root.path(EVENT_SPOOL_DIR))?;
         }
+        page::publish_token(root, &PageToken::of_site(&site.secrets.key)?)?;
         Reading::now(settings).publish(root)?;
 
         self.read_versions = Some(versions);
@@ -72,7 +76,7 @@ fn file_version(root: &Sysroot, file: &str) -> FileVersion {
 }
 
 fn page_settings(root: &Sysroot, site: &Site) -> PageSettings {
-    let networks = site.status_page_networks();
+    let pairs = |networks: &[Network]| networks.iter().map(|it| (it.base, it.prefix)).collect();
     let members = peers::all_or_warn(root).into_iter().map(|peer| Member {
         name: peer.name,
         address: peer.address,
@@ -82,7 +86,8 @@ fn page_settings(root: &Sysroot, site: &Site) -> PageSettings {
     PageSettings {
         is_enabled: site.status_page.enable && !root.exists(LEFT_MARKER),
         cluster: site.site.cluster_name.clone(),
-        networks: networks.iter().map(|it| (it.base, it.prefix)).collect(),
+        networks: pairs(&site.status_page_networks()),
+        admin_networks: pairs(&site.status_page.admin_networks),
         nat_addresses: wan::read_nat_addresses(root, site),
         members: members.collect(),
         links: links(root, site),
