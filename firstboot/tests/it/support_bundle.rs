@@ -432,3 +432,19 @@ fn a_cluster_file_system_that_hangs_is_left_out_and_listed() {
         "{manifest}"
     );
 }
+
+#[test]
+fn the_command_lines_of_other_programs_stay_out_of_the_bundle() {
+    let node = Node::new("fresh-node", "");
+    let known = "Jan  5 22:10:42 pve1 qm[8]: update VM 101: -cipassword";
+    node.put(
+        "var/log/syslog",
+        format!("Jan  5 22:10:41 pve1 CRON[9]: (root) CMD (mysql -pMadeUp)\n{known} MadeUp\n"),
+    );
+
+    let bundle = node.path("bundle.tar.gz");
+    node.assert_exit(0, &["support", "--out", bundle.to_str().unwrap()]);
+
+    let log = String::from_utf8(entries(&bundle)["files/var/log/syslog"].clone());
+    assert_eq!(log.unwrap(), format!("{known} [redacted]\n"));
+}

@@ -19,7 +19,8 @@ use flate2::write::GzEncoder;
 use serde::Serialize;
 
 use super::excerpt::{Excerpt, GZIP_SUFFIX};
-use super::sources::SourceFile;
+use super::sources::{SYSTEM_LOG, SourceFile};
+use super::system_log::SystemLogFilter;
 
 /// If no more than this many bytes of a file fit on the disk, the file is left out.
 const MIN_TAIL_SIZE: u64 = 4 << 10;
@@ -94,10 +95,11 @@ impl<'a> BundleWriter<'a> {
 
         let mut tail = source.tail;
         let why = loop {
-            let excerpt = match Excerpt::open(&root.path(&source.path), tail) {
+            let mut excerpt = match Excerpt::open(&root.path(&source.path), tail) {
                 Ok(excerpt) => excerpt,
                 Err(reason) => break reason,
             };
+            excerpt.is_system_log = source.path == SYSTEM_LOG;
             match self.spool(excerpt)? {
                 Spooled::Done(reason) => {
                     let name = format!("files{}", source.path);
@@ -167,7 +169,12 @@ impl<'a> BundleWriter<'a> {
             writeln!(to, "[cias support: {cut}]").context(SPOOL_CONTEXT)?;
         }
 
-        let broken = match self.filter.copy(excerpt.reader, &mut to, excerpt.skip) {
+        let mut programs = SystemLogFilter::default();
+        let keeps = |line: &[u8]| !excerpt.is_system_log || programs.keeps(line);
+        let broken = match self
+            .filter
+            .copy(excerpt.reader, &mut to, excerpt.skip, keeps)
+        {
             Ok(()) => None,
             Err(error) if is_full(&error) => return Err(error),
             Err(error) => Some(format!("only its beginning: {error:#}")),

@@ -22,6 +22,8 @@ pub(crate) struct Excerpt<'a> {
     pub(crate) reader: Box<dyn Read + 'a>,
     /// This many bytes at the beginning are only for the filter, and are not copied.
     pub(crate) skip: u64,
+    /// Whether the lines of unknown programs are left out.
+    pub(crate) is_system_log: bool,
     /// How many bytes at the beginning of the text are left out.
     left_out: u64,
     /// The length of the whole text, if any is left out.
@@ -33,6 +35,7 @@ impl<'a> Excerpt<'a> {
         Self {
             reader: Box::new(reader),
             skip: 0,
+            is_system_log: false,
             left_out: 0,
             length: 0,
         }
@@ -79,6 +82,7 @@ impl Excerpt<'static> {
             return Ok(Self {
                 reader: Box::new(text),
                 skip: left_out,
+                is_system_log: false,
                 left_out,
                 length,
             });
@@ -92,6 +96,7 @@ impl Excerpt<'static> {
         Ok(Self {
             reader: Box::new(file),
             skip: left_out - begin,
+            is_system_log: false,
             left_out,
             length: metadata.len(),
         })

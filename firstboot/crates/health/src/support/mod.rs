@@ -5,6 +5,7 @@ mod bundle;
 mod excerpt;
 mod secrets;
 pub(crate) mod sources;
+mod system_log;
 
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
@@ -25,6 +26,7 @@ use cias_site::redact::SecretFilter;
 use serde::Serialize;
 
 use self::bundle::BundleWriter;
+use self::system_log::SystemLogFilter;
 use crate::status::NodeStatus;
 
 pub(crate) use bundle::ManifestEntry;
@@ -163,7 +165,11 @@ fn fill_bundle(
 
     if let Some(print_log) = init::of(root).print_log() {
         log_progress("the system's log");
-        let log = runner.run(&print_log).map(|output| output.stdout);
+        let log = runner.run(&print_log).map(|output| {
+            let mut filter = SystemLogFilter::default();
+            let lines = output.stdout.split_inclusive('\n');
+            lines.filter(|line| filter.keeps(line.as_bytes())).collect()
+        });
         bundle.add_text("system.log", log)?;
     }
 

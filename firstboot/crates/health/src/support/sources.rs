@@ -30,7 +30,7 @@ const BUNDLED_FILES: [&str; 10] = [
 ];
 
 /// Of this log and of the cluster stack's, only the end is taken.
-const SYSTEM_LOG: &str = "/var/log/syslog";
+pub(super) const SYSTEM_LOG: &str = "/var/log/syslog";
 const SYSTEM_LOG_TAIL_BYTES: u64 = 1 << 20;
 
 /// Packages whose versions are listed, by the beginnings of their names.

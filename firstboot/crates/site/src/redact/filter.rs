@@ -162,8 +162,15 @@ impl SecretFilter {
     }
 
     /// Copies a text line by line, and redacts it. The first `skip` bytes are read, to keep track
-    /// of PEM blocks, but they are not copied, nor is the line in which they end.
-    pub fn copy(&self, from: impl Read, mut to: impl Write, skip: u64) -> Result<()> {
+    /// of PEM blocks, but they are not copied, nor is the line in which they end, or one that
+    /// `keeps` refuses.
+    pub fn copy(
+        &self,
+        from: impl Read,
+        mut to: impl Write,
+        skip: u64,
+        mut keeps: impl FnMut(&[u8]) -> bool,
+    ) -> Result<()> {
         let mut from = BufReader::with_capacity(MAX_LINE_LENGTH, from);
         let mut pem = PemScanner::default();
         let mut offset = 0;
@@ -189,7 +196,7 @@ impl SecretFilter {
                 self.redact_line(&line, &mut pem)
             };
 
-            if line_start >= skip {
+            if line_start >= skip && keeps(&line) {
                 to.write_all(&clean).context("writing its copy")?;
             }
         }
@@ -368,7 +375,7 @@ mod tests {
         let mut out = Vec::new();
         SecretFilter::new([])
             .unwrap()
-            .copy(text.as_bytes(), &mut out, 40)
+            .copy(text.as_bytes(), &mut out, 40, |_| true)
             .unwrap();
         assert_eq!(
             String::from_utf8(out).unwrap(),
@@ -382,7 +389,7 @@ mod tests {
         let mut out = Vec::new();
         SecretFilter::new([])
             .unwrap()
-            .copy(text.as_bytes(), &mut out, 0)
+            .copy(text.as_bytes(), &mut out, 0, |_| true)
             .unwrap();
         let wanted = format!("one\n{REDACTED}, a line of more than {MAX_LINE_LENGTH} bytes\ntwo\n");
         assert_eq!(String::from_utf8(out).unwrap(), wanted);

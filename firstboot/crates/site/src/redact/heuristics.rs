@@ -5,7 +5,7 @@
 use std::ops::Range;
 
 /// Words in keys whose values are secrets, in lower case.
-pub(crate) const SECRET_KEYWORDS: [&str; 11] = [
+pub(crate) const SECRET_KEYWORDS: [&str; 15] = [
     "password",
     "passwd",
     "pass",
@@ -17,6 +17,10 @@ pub(crate) const SECRET_KEYWORDS: [&str; 11] = [
     "secret",
     "pveauthcookie",
     "csrfpreventiontoken",
+    "token",
+    "apikey",
+    "api_key",
+    "authorization",
 ];
 
 pub(crate) const URL_SEPARATOR: &[u8] = b"://";
@@ -64,13 +68,19 @@ pub(crate) fn url_credentials(line: &[u8], start: usize) -> Option<Range<usize>>
 }
 
 /// The value after a keyword that ends at `keyword_end` and is a key or part of one, as in
-/// `passwd="x"`, `"secret": "x"` or `auth_pass x`.
+/// `passwd="x"`, `"secret": "x"`, `--cipassword x` or `auth_pass x`.
 pub(crate) fn value_after_keyword(
     line: &[u8],
     keyword_end: usize,
     keyword: &str,
 ) -> Option<Range<usize>> {
-    let blank_is_enough = keyword == "auth_pass";
+    let is_key_byte = |byte: u8| byte.is_ascii_alphanumeric() || b"_-".contains(&byte);
+    let key_before = line[..keyword_end]
+        .iter()
+        .rev()
+        .take_while(|byte| is_key_byte(**byte));
+    let is_option = key_before.last() == Some(&b'-');
+    let blank_is_enough = is_option || keyword == "auth_pass";
     let skip = |from: usize, is_skipped: &dyn Fn(u8) -> bool| {
         from + line[from..]
             .iter()
@@ -78,11 +88,13 @@ pub(crate) fn value_after_keyword(
             .count()
     };
 
-    let key_end = skip(keyword_end, &|byte| {
-        byte.is_ascii_alphanumeric() || b"_-".contains(&byte)
-    });
-    // `passive` and `passed` are no secrets.
-    if keyword == "pass" && key_end > keyword_end {
+    let key_end = skip(keyword_end, &is_key_byte);
+    // `passive`, `passed` and corosync's `token_coefficient` are no secrets.
+    if matches!(keyword, "pass" | "token") && key_end > keyword_end {
+        return None;
+    }
+    // In a site's JSON, this key has the name of an API token.
+    if line[..keyword_end].ends_with(b"\"token") {
         return None;
     }
 
@@ -97,14 +109,27 @@ pub(crate) fn value_after_keyword(
         return None;
     }
 
-    let begin = skip(if has_sign { sign_at + 1 } else { sign_at }, &|byte| {
-        b" \t\\".contains(&byte)
-    });
+    let after_key = if has_sign {
+        sign_at + 1
+    } else {
+        // A quote that closes the key does not open the value.
+        skip(key_end, &|byte| b"\"'\\".contains(&byte))
+    };
+    let begin = skip(after_key, &|byte| b" \t\\".contains(&byte));
     let end = match line.get(begin) {
         Some(quote @ (b'"' | b'\'')) => skip(begin + 1, &|byte| byte != *quote),
+        // The value of this header is a scheme, a blank and the secret.
+        _ if keyword == "authorization" => skip(begin, &|byte| !b"\"'".contains(&byte)),
+        // A password in a command line may have any punctuation.
+        _ if is_option && !has_sign => skip(begin, &|byte| !b" \t".contains(&byte)),
         _ => skip(begin, &|byte| !b" \t,;<>&\"'".contains(&byte)),
     };
-    (end > begin).then_some(begin..end)
+
+    // corosync's `token` is a number of milliseconds.
+    let is_digit_or_quote = |byte: &u8| byte.is_ascii_digit() || *byte == b'"';
+    let value = &line[begin..end];
+    let is_timeout = keyword == "token" && value.len() < 8 && value.iter().all(is_digit_or_quote);
+    (end > begin && !is_timeout).then_some(begin..end)
 }
 
 #[cfg(test)]
@@ -135,6 +160,30 @@ mod tests {
                 masked(line, &password_hashes(line.as_bytes())).replace('*', ""),
                 wanted.replace('*', "")
             );
+        }
+    }
+
+    #[test]
+    fn options_headers_and_tokens_are_hidden_but_not_corosyncs_timeout() {
+        let filter = crate::redact::SecretFilter::new([]).unwrap();
+        for line in [
+            "pvesm add cifs nas --password MadeUp,MadeUp --share a",
+            "qm set 101 -cipassword 'MadeUp MadeUp'",
+            "\"--password\" \"MadeUp MadeUp\"",
+            "curl -H 'Authorization: Bearer MadeUp' https://localhost/",
+            "PVEAPIToken=mon@pve!x=MadeUp",
+            "https://dns.example.com/update?token=MadeUp&apikey=MadeUp",
+        ] {
+            let redacted = filter.redact_text(line);
+            assert!(!redacted.contains("MadeUp"), "{redacted}");
+        }
+        for line in [
+            "token: 3000",
+            "<totem token=\"54000\"/>",
+            "\"token\": \"ci\",",
+            "Failed password for root in the second-pass check",
+        ] {
+            assert_eq!(filter.redact_text(line), line);
         }
     }
 
