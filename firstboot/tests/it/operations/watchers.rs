@@ -146,7 +146,10 @@ fn a_node_that_returns_restarts_its_timer_and_a_joint_failure_is_remembered() {
 
 /// A lone Master that has seen these `targets` answer. 10.0.9.9 belongs to guest 101.
 fn master_with_power_targets(targets: &str) -> Node {
-    let node = master(&[], &format!("[power]\ntargets = [{targets}]\n"));
+    let node = master(
+        &[],
+        &format!("[power]\nups_only = false\ntargets = [{targets}]\n"),
+    );
     node.put(
         "proc/net/arp",
         "10.0.9.9 0x1 0x2 52:54:00:aa:00:01 * vmbr0\n",
@@ -176,6 +179,19 @@ fn losing_the_internet_or_an_address_of_the_site_itself_is_no_power_cut() {
         for words in ["watch power", "watch power --later 99"] {
             assert_prints(&node, words, 0, &["the power is on"]);
         }
+    }
+}
+
+#[test]
+fn nothing_is_pinged_where_only_the_ups_counts() {
+    for ups_only in [false, true] {
+        let site = format!("[power]\nups_only = {ups_only}\ntargets = ['192.0.2.1']\n");
+        let node = master(&[], &site);
+        set_ping_answers(&node, true);
+
+        assert_prints(&node, "watch power", 0, &["the power is on"]);
+
+        assert_eq!(node.read("calls").contains("192.0.2.1"), !ups_only);
     }
 }
 
@@ -222,7 +238,10 @@ fn guests_shut_down_before_their_node_unless_the_power_returns_in_time() {
 
 #[test]
 fn an_isolated_node_with_running_guests_stays_on_unless_its_ups_is_on_battery() {
-    let node = master(&[Died, Died], "[power]\ntargets = [\"10.0.9.1\"]\n");
+    let node = master(
+        &[Died, Died],
+        "[power]\nups_only = false\ntargets = [\"10.0.9.1\"]\n",
+    );
     set_ping_answers(&node, true);
     assert_prints(&node, "watch power", 0, &["the power is on"]);
     set_ping_answers(&node, false);
@@ -291,7 +310,10 @@ fn an_outage_that_begins_while_the_watcher_is_blocked_is_counted_from_that_pass(
 
 #[test]
 fn no_watcher_acts_during_site_maintenance_and_timers_restart_afterwards() {
-    let node = master(&[Died, Alive], "[power]\ntargets = [\"10.0.9.1\"]\n");
+    let node = master(
+        &[Died, Alive],
+        "[power]\nups_only = false\ntargets = [\"10.0.9.1\"]\n",
+    );
     set_ping_answers(&node, true);
     assert_prints(&node, "watch power", 0, &["the power is on"]);
     assert_prints(

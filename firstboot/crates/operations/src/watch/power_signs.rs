@@ -126,8 +126,10 @@ impl PowerSigns {
             .chain(interfaces::local_addresses().iter().map(|own| own.address))
             .chain([network.vip, network.gateway])
             .collect();
-        let mut targets = local_node.site.power.targets.clone();
-        targets.retain(|address| !own_addresses.contains(address));
+        let power = &local_node.site.power;
+        let mut targets = power.targets.clone();
+        // With `ups_only` no answer would count, so no stranger is pinged.
+        targets.retain(|address| !power.ups_only && !own_addresses.contains(address));
         let answers = parallel::parallel_map(&targets, 16, |address| {
             let ping =
                 Command::new("ping").args(["-n", "-c", "1", "-w", "5", &address.to_string()]);
