@@ -59,14 +59,19 @@ fn with(mut facts: Value, pointer: &str, value: Value) -> Value {
     facts
 }
 
-/// A directory with the test site plus `more`.
+/// A directory with the test site plus `more`, by default for Proxmox VE 3.2.
 fn site_dir(more: &str) -> tempfile::TempDir {
+    let version = if more.contains("[proxmox]") {
+        ""
+    } else {
+        "\n[proxmox]\nversion = '3.2'\n"
+    };
     let dir = tempfile::tempdir().unwrap();
     let site = dir.path().join("site.toml");
     fs::write(
         &site,
         format!(
-            "{}{more}",
+            "{}{more}{version}",
             include_str!("../../../firstboot/tests/support/site.toml")
         ),
     )
@@ -126,14 +131,15 @@ fn an_iso_of_proxmox_ve_9_changes_the_rules_for_disks() {
     let by_bios = facts(&[nvme, disk("sda", 20_000 * GB)]);
     let by_uefi = with(by_bios.clone(), "/installer/by_uefi", json!(true));
     let site = "[install.disk]\nmax_gib = 1000\n";
+    let unbound = &format!("{site}[proxmox]\n");
 
-    let forecast = match_one(0, site, &by_uefi, &[&with_iso[..], &["--json"]].concat());
+    let forecast = match_one(0, unbound, &by_uefi, &[&with_iso[..], &["--json"]].concat());
     let server = &serde_json::from_str::<Value>(&forecast).unwrap()["machines"][0];
     assert_eq!(server["system"]["path"], "/dev/nvme0n1");
     assert_eq!(server["data"][0]["formatted"], true);
     assert_eq!(server["unknown"], json!([]));
 
-    let forecast = match_one(5, site, &by_bios, &with_iso);
+    let forecast = match_one(5, unbound, &by_bios, &with_iso);
     assert!(forecast.contains("have 4096 bytes"), "{forecast}");
     let forecast = match_one(5, site, &by_uefi, &[]);
     assert!(forecast.contains("knows no device"), "{forecast}");
@@ -199,6 +205,7 @@ fn fresh_site() -> tempfile::TempDir {
     let output = Command::new(env!("CARGO_BIN_EXE_cias-builder"))
         .args([
             "init",
+            "--proxmox-version=3.2",
             "--mail",
             "a@example.com",
             "--accept-eula",
@@ -422,7 +429,7 @@ fn the_site_file_and_the_facts_decide_about_nics_and_role() {
         (
             "too weak for a Master",
             0,
-            "",
+            "[role]\nallow_small_master = false\n",
             weak(),
             &[],
             "\nMaster    no: the memory is 2.0 GiB",
@@ -463,8 +470,7 @@ Master gives
     );
     assert_eq!(
         error,
-        "note: assuming Proxmox VE 3.2; for Proxmox VE 9, give --iso or set proxmox.version = \"9\" in the site file\n\
-         error: c.json: the installer would refuse, for the reason that is marked REFUSED\n"
+        "error: c.json: the installer would refuse, for the reason that is marked REFUSED\n"
     );
 }
 
@@ -537,12 +543,7 @@ fn unusable_facts_are_refused_with_a_remedy() {
             "a disk has an impossible size",
         ),
     ] {
-        let (text, error) = run_match(
-            3,
-            site_dir("[proxmox]\nversion = '3.2'").path(),
-            &["-"],
-            &input,
-        );
+        let (text, error) = run_match(3, site_dir("").path(), &["-"], &input);
         assert!(
             text.is_empty() && error.starts_with("error: standard input: "),
             "{what}: {error}"

@@ -135,11 +135,11 @@ fn wrong_answers_are_asked_for_again_and_no_password_is_shown() {
         ("[Asia/Tokyo]: ", "America/New_York\r"),
         ("keyboard layout", "german\r"),
         ("keyboard layout", "de\r"),
-        ("view [none]: ", "my laptop\r"),
-        ("view [none]: ", "192.168.1.7, 192.0.2.0/24\r"),
-        ("[30]: ", "0\r"),
-        ("[30]: ", "never\r"),
-        ("[15]: ", "5\r"),
+        ("MooseFS's view [", "my laptop\r"),
+        ("MooseFS's view [", "192.168.1.7, 192.0.2.0/24\r"),
+        ("or never [never]: ", "0\r"),
+        ("or never [never]: ", "never\r"),
+        ("[ups]: ", "5\r"),
         ("[yes]: ", "\r"),
         ("[never]: ", "auto\r"),
         ("[never]: ", "60\r"),
@@ -190,7 +190,6 @@ fn wrong_answers_are_asked_for_again_and_no_password_is_shown() {
         "name_pattern = \"node{pos:02}\"",
         "system_volume_gib = 200",
         "erase_data = true",
-        "allow_small_master = true",
         "domain = \"cluster.example.com\"",
         "lan = \"192.168.1.0/24\"",
         "gateway = \"192.168.1.1\"",
@@ -199,8 +198,8 @@ fn wrong_answers_are_asked_for_again_and_no_password_is_shown() {
         "keyboard = \"de\"",
         "accept_eula = true",
         "admin_networks = [\"192.168.1.7/32\", \"192.0.2.0/24\"]",
-        "minutes = 0",
         "minutes = 5",
+        "ups_only = false",
         "restore_minutes = 60",
     ] {
         assert!(site.lines().any(|found| found == line), "{line} in {site}");
@@ -277,11 +276,11 @@ fn the_answers_about_the_gateway_vm_make_a_whole_site() {
         ("is down [none]: ", "192.0.2.12\r"),
         ("account admin: ", "hunter2Kq7 long\r"),
         ("Once more: ", "hunter2Kq7 long\r"),
-        ("[10.0.0.0/24,192.0.2.0/25]: ", "\r"),
-        ("or never [30]: ", "\r"),
-        ("or never [15]: ", "\r"),
+        ("MooseFS's view [", "\r"),
+        ("or never [never]: ", "\r"),
+        ("or never [ups]: ", "\r"),
         ("yes or no [yes]: ", "\r"),
-        ("or never [auto]: ", "\r"),
+        ("removal), or never [never]: ", "\r"),
     ] {
         terminal.answer(prompt, answer);
     }
@@ -345,7 +344,7 @@ fn twelve_answers_in_ordinary_spellings_make_a_site_for_ceph_on_a_mirror() {
         ("[ext4]: ", "ZFS mirror\r"),
         ("[smallest]: ", "nvme0n1,nvme1n1\r"),
         ("[moosefs]: ", "Ceph\r"),
-        ("there are no backups", "nas:/Backups\r"),
+        ("on each node's system disk", "nas:/Backups\r"),
         ("any of them? yes or no [no]: ", "\r"),
         ("(yes/no) ", "yes\r\u{4}"),
     ];
@@ -391,10 +390,11 @@ fn a_person_gets_the_workstations_settings_and_a_script_does_not() {
     let settings = |terminal: Terminal| {
         let seen = terminal.end();
         assert!(seen.contains("code 0\n"), "{seen}");
-        let cias_site::Site { site, network, .. } =
-            cias_site::load(&dir.path().join("site.toml")).unwrap().site;
+        let loaded = cias_site::load(&dir.path().join("site.toml")).unwrap().site;
+        let (site, network, admins) = (loaded.site, loaded.network, loaded.status_page);
+        let admins = Vec::from_iter(admins.admin_networks.iter().map(ToString::to_string));
         let names = [site.cluster_name, site.timezone, site.keyboard].join(" ");
-        format!("{names} {} {}", network.gateway, network.lan)
+        format!("{names} {} {} {admins:?}", network.gateway, network.lan)
     };
 
     let mut terminal = init("192.168.4.1", "");
@@ -402,13 +402,13 @@ fn a_person_gets_the_workstations_settings_and_a_script_does_not() {
     terminal.take_defaults(7);
     assert_eq!(
         settings(terminal),
-        "cluster Asia/Tokyo en-gb 192.168.4.1 192.168.4.0/22"
+        r#"cluster Asia/Tokyo en-gb 192.168.4.1 192.168.4.0/22 ["192.168.6.20/32"]"#
     );
 
     let script = init("192.168.4.1", "--mail a@example.com");
     assert_eq!(
         settings(script),
-        "DLLL-CIAS Europe/Berlin en-us 10.0.0.254 10.0.0.0/8"
+        "DLLL-CIAS Europe/Berlin en-us 10.0.0.254 10.0.0.0/8 []"
     );
 
     // Without a router there is nothing to propose, and Enter chooses no network.
@@ -417,7 +417,7 @@ fn a_person_gets_the_workstations_settings_and_a_script_does_not() {
     terminal.answer("1.1/24: ", "\r");
     terminal.answer("1.1/24: ", "192.168.9.1/24\r");
     terminal.take_defaults(6);
-    assert!(settings(terminal).ends_with("192.168.9.0/24"));
+    assert!(settings(terminal).ends_with("192.168.9.0/24 []"));
 }
 
 #[test]

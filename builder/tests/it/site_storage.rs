@@ -39,7 +39,7 @@ fn added_packages_and_missing_features_are_reported() {
                 "{command}: {text}"
             );
             assert!(
-                !text.contains("moves with the role") && !text.contains("backed up on"),
+                !text.contains("moves with the role") && !text.contains(" to a_mfs"),
                 "{command}: {text}"
             );
         }

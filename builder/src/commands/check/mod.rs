@@ -13,7 +13,7 @@ use cias_site::{Finding, LoadedSite};
 use clap::Args;
 pub(super) use plan::SitePlan;
 use serde_json::json;
-pub(super) use warnings::{NO_GATEWAY_PASSWORD, about_ceph, about_defaults};
+pub(super) use warnings::{NO_GATEWAY_PASSWORD, about_ceph};
 
 use crate::io::output;
 use crate::payload::shipped::{OmittedProgram, PackageSelection};
@@ -139,7 +139,6 @@ fn print_plan(
     let mut warnings = [
         loaded.warnings.clone(),
         warnings::about_servers(loaded, family, !args.no_secrets),
-        about_defaults(loaded, family),
         about_ceph(loaded),
     ]
     .concat();

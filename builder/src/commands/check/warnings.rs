@@ -79,14 +79,6 @@ pub(crate) fn about_servers(
     warnings
 }
 
-/// The warnings about keys whose defaults do not suit the platform.
-pub(crate) fn about_defaults(loaded: &LoadedSite, family: &dyn Family) -> Vec<String> {
-    let risks = family.risky_defaults(loaded).into_iter();
-    risks
-        .map(|(key, sentence)| located(loaded, key, key, &sentence))
-        .collect()
-}
-
 /// The warnings about a site with Ceph.
 pub(crate) fn about_ceph(loaded: &LoadedSite) -> Vec<String> {
     let site = &loaded.site;
@@ -99,7 +91,7 @@ pub(crate) fn about_ceph(loaded: &LoadedSite) -> Vec<String> {
         let storage = site.storage.iter().find(|it| it.name == *name);
         storage.is_some_and(|it| it.kind == "cephfs" && !it.options.contains_key("monhost"))
     };
-    if site.backup.storage.as_ref().is_none_or(is_in_ceph) {
+    if site.backup.storage.as_ref().is_some_and(is_in_ceph) {
         let key = "backup.storage";
         let sentence = "nothing is backed up outside Ceph, which stops working if its monitors' \
                         system disks are lost: name a storage outside the cluster";

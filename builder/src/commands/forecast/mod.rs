@@ -22,7 +22,6 @@ use crate::formats::iso9660::IsoImage;
 use crate::io::output;
 use crate::source::family;
 use crate::source::secrets::SecretsArgs;
-use crate::source::site_fit::SiteTarget;
 
 /// Arguments of `match`.
 #[derive(Debug, Args)]
@@ -52,8 +51,7 @@ pub struct MatchArgs {
     pub secrets: SecretsArgs,
     /// Predict for the release of Proxmox VE on this ISO, stock or built
     ///
-    /// Without it the prediction is for the release in the site's proxmox.version, or else for
-    /// Proxmox VE 3.2, which knows neither NVMe nor UEFI.
+    /// Without it the site must have proxmox.version.
     #[arg(long, value_name = "IN")]
     pub iso: Option<PathBuf>,
     /// Suppose that a person types cias-reinstall in the boot menu
@@ -77,9 +75,14 @@ pub(crate) fn run(args: &MatchArgs) -> Result<()> {
 
     let loaded = args.secrets.load_site(&args.site)?;
     let site_file = cias_site::escape_invisible(&args.site.display().to_string());
-    let platform = match &args.iso {
-        Some(iso) => family::of(&IsoImage::open_partially(iso, &|_| false)?).platform(),
-        None => SiteTarget::of_site(&loaded.site).family.platform(),
+    let platform = match (&args.iso, loaded.site.proxmox.version) {
+        (Some(iso), _) => family::of(&IsoImage::open_partially(iso, &|_| false)?).platform(),
+        (None, Some(version)) => family::of_version(version).platform(),
+        (None, None) => {
+            return Err(ErrorClass::BadInput.error(format!(
+                "Proxmox VE 3.2 and 9 can erase different disks: give --iso, or set proxmox.version in {site_file}"
+            )));
+        }
     };
     site_check::ensure_supported(platform, &site_file, &loaded.site)?;
 
@@ -109,7 +112,8 @@ pub(crate) fn run(args: &MatchArgs) -> Result<()> {
         output::print_json(&json!({
             "machines": machines,
             "platform": platform.name(),
-            "platform_assumed": args.iso.is_none() && loaded.site.proxmox.version.is_none(),
+            // Scripts for release 0.5.0 may read this.
+            "platform_assumed": false,
         }))?;
     } else {
         output::print_text(&lines(&text::format_forecasts(&machines)))?;

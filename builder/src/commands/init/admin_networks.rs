@@ -4,40 +4,30 @@ use anyhow::Result;
 use cias_site::{Network, values};
 use toml_edit::Array;
 
-use super::gateway::GatewayAnswers;
 use super::network::SiteAddresses;
 use super::questions::{InitQuestion, Prompter};
 use super::template::replace_line;
+use super::workstation;
 
 const QUESTION: InitQuestion = InitQuestion {
     option: "--admin-networks",
     prompt: "The administrators' addresses or networks, for the status page",
-    default: None,
+    default: Some("none"),
 };
 
 pub(crate) fn validate(given: Option<&str>) -> Result<()> {
     QUESTION.validate(given, parse)
 }
 
-/// The default is the router's /24, in which the address plan has no guests, and the WAN subnet,
-/// which the gateway VM takes for its administrators too.
+/// Only the workstation's own address is proposed, because any network may hold guests.
 pub(crate) fn resolve(
     questions: &Prompter,
     given: Option<&str>,
     addresses: &SiteAddresses,
-    gateway: Option<&GatewayAnswers>,
     uses_moosefs: bool,
 ) -> Result<Vec<Network>> {
-    let networks = [
-        addresses.router_network(),
-        gateway.map(GatewayAnswers::wan_network),
-    ];
-    let networks: Vec<String> = networks.iter().flatten().map(ToString::to_string).collect();
-    let default = if networks.is_empty() {
-        "none".to_owned()
-    } else {
-        networks.join(",")
-    };
+    let own = workstation::address_towards(addresses.router());
+    let own = own.map_or_else(|| "none".to_owned(), |address| address.to_string());
     let view = if uses_moosefs {
         " and MooseFS's view"
     } else {
@@ -45,9 +35,9 @@ pub(crate) fn resolve(
     };
     let question = InitQuestion {
         prompt: &[QUESTION.prompt, view].concat(),
-        default: Some(&default),
         ..QUESTION
     };
+    let question = questions.proposing(question, Some(&own));
     questions.answer(&question, given, parse)
 }
 

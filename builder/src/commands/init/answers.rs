@@ -172,10 +172,9 @@ fn resolve_all(
         questions,
         args.admin_networks.as_deref(),
         &addresses,
-        gateway.as_ref(),
         storage.uses_moosefs(),
     )?;
-    let automatic = args.automatic.resolve(questions, target.family)?;
+    let automatic = args.automatic.resolve(questions, target.family, version)?;
     // Scripts edit the comments of the full file.
     let is_for_a_person = questions.is_interactive() || args.from.is_some();
 
@@ -241,13 +240,11 @@ fn resolve_network(questions: &Prompter, args: &InitArgs) -> Result<SiteAddresse
     } else {
         workstation::gateway()
     };
-    let mut addresses = questions.answer(
+    questions.answer(
         &questions.proposing(GATEWAY_QUESTION, proposal.as_deref()),
         args.gateway.as_deref(),
         SiteAddresses::for_gateway,
-    )?;
-    addresses.is_lan_chosen = args.gateway.is_some() || questions.is_interactive();
-    Ok(addresses)
+    )
 }
 
 /// The time zone and the keyboard.
@@ -413,7 +410,7 @@ fn validate_options(args: &InitArgs, target: &SiteTarget) -> Result<()> {
     TIMEZONE_QUESTION.validate(args.timezone.as_deref(), |text| names.timezone(text))?;
     KEYBOARD_QUESTION.validate(args.keyboard.as_deref(), |text| names.keyboard(text))?;
     args.automatic
-        .resolve(&Prompter::Unattended, target.family)?;
+        .resolve(&Prompter::Unattended, target.family, None)?;
     admin_networks::validate(args.admin_networks.as_deref())?;
     args.gateway_vm.validate()
 }

@@ -104,7 +104,7 @@ pub struct InitArgs {
     pub(crate) shared_storage: Option<String>,
     /// A NAS for backups, ISOs and templates: nfs=HOST:/EXPORT or none [default: none]
     ///
-    /// With none, backups stay on MooseFS or the guests' NAS. Other sites then have no backups.
+    /// With none, backups stay on MooseFS, on the guests' NAS, or else on the system disks.
     #[arg(long, value_name = "KIND")]
     pub(crate) backup_storage: Option<String>,
     /// The package repository of Proxmox VE 9, such as no-subscription or enterprise
@@ -130,8 +130,8 @@ pub struct InitArgs {
     /// Who may open the status page and the MooseFS web view: addresses or networks with commas
     /// between them, or none
     ///
-    /// By default the /24 of --gateway unless the nodes are in it, and the WAN subnet of a gateway
-    /// VM. Leave out the guests' addresses: the web view has no login, and can change the storage.
+    /// By default none. A person who is asked is offered the workstation's address. Leave out the
+    /// guests' addresses, because the web view has no login.
     #[arg(long, value_name = "LIST")]
     pub(crate) admin_networks: Option<String>,
     /// What the cluster does unasked.

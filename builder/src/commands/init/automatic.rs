@@ -1,11 +1,13 @@
 //! The options and questions about what the cluster may do unasked, and the keys that they set.
 
 use anyhow::Result;
-use cias_site::{MAX_OUTAGE_MINUTES, MAX_POWER_CUT_MINUTES, RestoreTime};
+use cias_site::{
+    MAX_OUTAGE_MINUTES, MAX_POWER_CUT_MINUTES, ProxmoxVersion, RestoreTime, WatchConfig,
+};
 use clap::Args;
 
 use super::questions::{InitQuestion, Prompter, parse_option, parse_yes_no};
-use super::template::{set_in_section, uncomment_default};
+use super::template::set_in_section;
 use crate::source::family::{Family, NodeFencer};
 
 const NEVER: &str = "never";
@@ -37,13 +39,14 @@ removal), or never";
 /// The options of `init` for what the cluster does unasked.
 #[derive(Args, Default)]
 pub(crate) struct AutomaticArgs {
-    /// Remove a node that is unreachable for so many minutes, or never [default: 30; on 9: never]
+    /// Remove a node that is unreachable for so many minutes, or never [default: never; if the site
+    /// is made for 3.2: 30]
     ///
     /// A removed node returns without its guests, and on 3.2 may get a new name.
     #[arg(long = "auto-remove", value_name = "MINUTES")]
     remove: Option<String>,
     /// Power off so many minutes into a power cut, ups (after 15, if a UPS reports it), or never
-    /// [default: 15; on 9: ups]
+    /// [default: ups]
     ///
     /// Without a UPS that the nodes can ask, a dead switch or router can power the cluster off.
     #[arg(long = "auto-power-off", value_name = "MINUTES")]
@@ -56,7 +59,7 @@ pub(crate) struct AutomaticArgs {
     #[arg(long = "auto-reset", value_name = "ANSWER")]
     reset: Option<String>,
     /// Restore the local VMs of an unreachable node after so many minutes, auto (before its
-    /// removal), or never [default: auto where possible]
+    /// removal), or never [default: never]
     ///
     /// A restored VM runs without all that it wrote since its last backup. Needs Proxmox VE 3.2 and
     /// --auto-reset yes.
@@ -73,29 +76,25 @@ enum PowerOffAnswer {
 
 /// What the cluster may do unasked. As in the site file, 0 minutes mean never.
 pub(crate) struct AutomaticAnswers {
-    removal_minutes: u16,
+    /// `None` leaves the default.
+    removal_minutes: Option<u16>,
     power_off: PowerOffAnswer,
     resets: bool,
     /// `None` if the cluster could not restore anything.
     restore: Option<RestoreTime>,
     fencer: NodeFencer,
-    /// Whether the defaults of removal and power-off suit the platform, and so need not be written.
-    has_suitable_defaults: bool,
 }
 
 impl AutomaticArgs {
-    /// Takes the answers from the options, the person or the suggestions for `family`.
+    /// Takes the answers from the options, the person or the defaults for `version`.
     pub(crate) fn resolve(
         &self,
         questions: &Prompter,
         family: &dyn Family,
+        version: Option<ProxmoxVersion>,
     ) -> Result<AutomaticAnswers> {
         let fencer = family.fencer();
-        let (suggested_removal, suggested_power_off) = if family.suggests_removal_and_power_off() {
-            ("30", "15")
-        } else {
-            (NEVER, UPS_ONLY)
-        };
+        let default_removal = WatchConfig::default_minutes(version);
 
         // The last question's option comes first, because it limits the other answers.
         let given_restore = match &self.restore {
@@ -105,13 +104,21 @@ impl AutomaticArgs {
             None => None,
         };
 
+        let suggested_removal = match (default_removal, given_restore) {
+            // Only Proxmox VE 3.2 restores, and "auto" waits for the removal.
+            (_, Some(RestoreTime::Auto)) => {
+                WatchConfig::default_minutes(Some(ProxmoxVersion::Pve3)).to_string()
+            }
+            (0, _) => NEVER.to_owned(),
+            (minutes, _) => minutes.to_string(),
+        };
         let removal_minutes = questions.answer(
-            &question("--auto-remove", REMOVAL_PROMPT, suggested_removal),
+            &question("--auto-remove", REMOVAL_PROMPT, &suggested_removal),
             self.remove.as_deref(),
             |text| parse_removal(text, given_restore),
         )?;
         let power_off = questions.answer(
-            &question("--auto-power-off", POWER_OFF_PROMPT, suggested_power_off),
+            &question("--auto-power-off", POWER_OFF_PROMPT, UPS_ONLY),
             self.power_off.as_deref(),
             parse_power_off,
         )?;
@@ -131,12 +138,11 @@ impl AutomaticArgs {
             given_restore
         };
         Ok(AutomaticAnswers {
-            removal_minutes,
+            removal_minutes: Some(removal_minutes).filter(|minutes| *minutes != default_removal),
             power_off,
             resets,
             restore,
             fencer,
-            has_suitable_defaults: family.suggests_removal_and_power_off(),
         })
     }
 }
@@ -144,16 +150,15 @@ impl AutomaticArgs {
 impl AutomaticAnswers {
     /// Puts the answers into the site file `site`.
     pub(crate) fn apply_to(&self, site: &str) -> String {
-        let mut site = set_in_section(site, "watch", "minutes", i64::from(self.removal_minutes));
-        site = match self.power_off {
-            PowerOffAnswer::Minutes(minutes) => {
-                set_in_section(&site, "power", "minutes", i64::from(minutes))
+        let mut site = site.to_owned();
+        if let Some(minutes) = self.removal_minutes {
+            site = set_in_section(&site, "watch", "minutes", i64::from(minutes));
+        }
+        if let PowerOffAnswer::Minutes(minutes) = self.power_off {
+            site = set_in_section(&site, "power", "minutes", i64::from(minutes));
+            if minutes > 0 {
+                site = set_in_section(&site, "power", "ups_only", false);
             }
-            PowerOffAnswer::UpsOnly => set_in_section(&site, "power", "ups_only", true),
-        };
-        if !self.has_suitable_defaults {
-            site = uncomment_default(&site, "watch", "minutes");
-            site = uncomment_default(&site, "power", "ups_only");
         }
         if !self.resets {
             site = set_in_section(&site, "guests", "takeover", "leave");
@@ -166,17 +171,15 @@ impl AutomaticAnswers {
             Some(RestoreTime::Minutes(minutes)) => {
                 set_in_section(&site, "guests", "restore_minutes", i64::from(minutes))
             }
-            Some(RestoreTime::Never) => set_in_section(&site, "guests", "restore_minutes", NEVER),
-            Some(RestoreTime::Auto) | None => site,
+            Some(RestoreTime::Auto) => {
+                set_in_section(&site, "guests", "restore_minutes", WITH_REMOVAL)
+            }
+            Some(RestoreTime::Never) | None => site,
         }
     }
 }
 
-fn question(
-    option: &'static str,
-    prompt: &'static str,
-    suggestion: &'static str,
-) -> InitQuestion<'static> {
+fn question<'a>(option: &'static str, prompt: &'a str, suggestion: &'a str) -> InitQuestion<'a> {
     InitQuestion {
         option,
         prompt,
@@ -185,7 +188,6 @@ fn question(
 }
 
 fn ask_about_restores(questions: &Prompter, removes_nodes: bool) -> Result<RestoreTime> {
-    let suggestion = if removes_nodes { WITH_REMOVAL } else { NEVER };
     let parse = |text: &str| match parse_restore(text, NodeFencer::Elector)? {
         RestoreTime::Auto if !removes_nodes => {
             Err("minutes or never, because no node is removed".to_owned())
@@ -193,7 +195,7 @@ fn ask_about_restores(questions: &Prompter, removes_nodes: bool) -> Result<Resto
         time => Ok(time),
     };
     questions.answer(
-        &question("--auto-restore", RESTORE_PROMPT, suggestion),
+        &question("--auto-restore", RESTORE_PROMPT, NEVER),
         None,
         parse,
     )

@@ -2,7 +2,6 @@
 //! fresh secrets.
 
 use anyhow::Result;
-use cias_site::ProxmoxVersion;
 use toml_edit::Value;
 
 use super::admin_networks;
@@ -17,14 +16,6 @@ const SECRETS_WARNING: &str =
 
 /// Where a password hash comes from.
 const HASH_COMMENT: &str = "# $6$ or $5$, as `openssl passwd -6` makes it";
-
-/// How long a new site keeps deleted files, in seconds. With `MooseFS`'s own default of a day, the
-/// disk of a deleted guest would take up space for that long.
-const NEW_SITE_TRASH_SECONDS: u32 = 3600;
-
-/// When a new site backs up its guests. The default, Sunday at 02:00, does not exist when summer
-/// time begins, and Proxmox VE 9 then skips the job.
-const NEW_SITE_BACKUP_SCHEDULE: &str = "0 4 * * 7";
 
 /// The site file and, if `secrets_file` names one, the file with its secrets.
 pub(crate) fn render(
@@ -123,35 +114,17 @@ fn site_template(given: &SiteAnswers) -> String {
         "keyboard",
         &format!("keyboard = \"{}\"", given.keyboard),
     );
-    if given.storage.uses_moosefs() {
-        site = set_unless_default(&site, "closed", "closed = true");
-        site = set_unless_default(
-            &site,
-            "trash_time",
-            &format!("trash_time = {NEW_SITE_TRASH_SECONDS}"),
-        );
-    }
-    site = set_in_section(&site, "backup", "guests", NEW_SITE_BACKUP_SCHEDULE);
     if let Some(version) = given.version {
         site = set_in_section(&site, "proxmox", "version", version.number());
     }
-    // The ext3 driver of Proxmox VE 3.2 can lose what was synced. Proxmox VE 9 never gets ext3.
-    if given.version != Some(ProxmoxVersion::Pve9) || given.filesystem.is_zfs() {
-        site = set_in_section(&site, "install", "filesystem", given.filesystem.name());
-    }
+    site = set_in_section(&site, "install", "filesystem", given.filesystem.name());
     if let Some(repository) = &given.repository {
         site = set_in_section(&site, "proxmox", "repository", repository);
     }
     site = given.names.apply_to(&site);
-    site = set_in_section(&site, "role", "allow_small_master", true);
     site = set_in_section(&site, "install.disk", "erase_data", given.erases_data);
-    site = set_unless_default(&site, "first_setup_only", "first_setup_only = true");
     site = admin_networks::apply_to(&site, &given.admin_networks);
     site = given.automatic.apply_to(&site);
-    // The default gateway's address is meant for a gateway VM, which needs the cluster first.
-    if given.gateway.is_none() && !given.addresses.has_default_gateway() {
-        site = set_in_section(&site, "role", "wait_for_lan", true);
-    }
     match &given.gateway {
         Some(gateway) => gateway.apply_to(&site),
         None => site,
@@ -160,6 +133,7 @@ fn site_template(given: &SiteAnswers) -> String {
 
 #[cfg(test)]
 mod tests {
+    use cias_site::ProxmoxVersion;
 
     use super::*;
     use crate::commands::init::automatic::AutomaticArgs;
@@ -206,6 +180,7 @@ mod tests {
                 .resolve(
                     &Prompter::Unattended,
                     family::of_version(ProxmoxVersion::Pve3),
+                    None,
                 )
                 .unwrap(),
         }
@@ -238,10 +213,10 @@ mod tests {
     fn the_file_is_valid_but_for_what_only_the_user_knows() {
         let (text, second) = render(&complete(), None).unwrap();
         assert!(second.is_none());
-        // Two mail addresses and the name of a UPS.
+        // Three mail addresses and the name of a UPS.
         assert_eq!(
             text.matches('@').count(),
-            3,
+            4,
             "a placeholder is left: {text}"
         );
         cias_site::from_text(&text).unwrap();
@@ -338,25 +313,6 @@ mod tests {
             assert_eq!(json(&shorten(&full)), json(&full), "{gateway}");
             assert_eq!(json(&uncommented(&full, "# ")), json(&full), "{gateway}");
         }
-    }
-
-    #[test]
-    fn the_storage_of_a_new_site_is_closed_and_that_of_a_file_without_the_key_open() {
-        let text = render(&complete(), None).unwrap().0;
-        let is_closed = |text: &str| cias_site::from_text(text).unwrap().moosefs.is_closed();
-        assert!(is_closed(&text));
-        assert!(!is_closed(&text.replace("\nclosed = true\n", "\n")));
-    }
-
-    #[test]
-    fn a_new_site_keeps_deleted_files_for_an_hour_and_a_file_without_the_key_for_a_day() {
-        let text = render(&complete(), None).unwrap().0;
-        let trash_time = |text: &str| cias_site::from_text(text).unwrap().moosefs.trash_time;
-        assert_eq!(trash_time(&text), 3600);
-        assert_eq!(
-            trash_time(&text.replace("\ntrash_time = 3600\n", "\n")),
-            86400
-        );
     }
 
     #[test]

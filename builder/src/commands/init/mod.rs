@@ -33,7 +33,7 @@ mod workstation;
 use answers::SiteAnswers;
 pub use args::InitArgs;
 
-use super::check::{NO_GATEWAY_PASSWORD, about_ceph, about_defaults};
+use super::check::{NO_GATEWAY_PASSWORD, about_ceph};
 use crate::formats::iso9660::IsoImage;
 use crate::io::{output, quote, workdir};
 use crate::source::secrets::findings_error;
@@ -155,14 +155,13 @@ fn write_files(args: &InitArgs, given: &SiteAnswers, secrets_path: Option<&Path>
     Ok(())
 }
 
-/// Warns of the defaults that nobody chose in the site file at `path`, and returns what `check`
-/// would find in it.
+/// Prints the notes on the site file at `path`, and returns what `check` would find in it.
 fn check_new_site(path: &Path, target: &SiteTarget) -> Result<Vec<Finding>> {
     let loaded = match cias_site::validate_site(path)? {
         Ok(loaded) => loaded,
         Err(findings) => return Ok(findings),
     };
-    for warning in [about_defaults(&loaded, target.family), about_ceph(&loaded)].concat() {
+    for warning in about_ceph(&loaded) {
         log::warn!("{warning}");
     }
     if !loaded.locations.is_set("site.cluster_name") {

@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 use cias_site::values::{self, InterfaceAddress};
 use cias_site::{AddressRange, NasConfig, Network};
 
-use super::template::{remove_lines, replace_line, set_unless_default, uncomment_default};
+use super::template::{remove_lines, replace_line, set_unless_default};
 
 /// The gateway of the original plan, whose addresses are the defaults of a site file
 /// (docs/dev/facts.md 12).
@@ -34,8 +34,6 @@ pub(crate) struct SiteAddresses {
     servers: Option<ServerAddresses>,
     /// The nodes' range and the VIP, which replace `servers`.
     chosen: Option<(AddressRange, Ipv4Addr)>,
-    /// Whether the user has named or confirmed the LAN. The file then sets even the default one.
-    pub(crate) is_lan_chosen: bool,
 }
 
 #[derive(Debug)]
@@ -47,8 +45,8 @@ struct ServerAddresses {
 }
 
 impl SiteAddresses {
-    pub(crate) fn has_default_gateway(&self) -> bool {
-        values::interface(DEFAULT_GATEWAY).is_ok_and(|default| default == self.gateway)
+    pub(crate) fn router(&self) -> Ipv4Addr {
+        self.gateway.address
     }
 
     /// The addresses for a gateway such as `192.168.1.1/24`. The error says what is wanted.
@@ -64,7 +62,6 @@ impl SiteAddresses {
                 gateway,
                 servers: None,
                 chosen: None,
-                is_lan_chosen: false,
             });
         }
 
@@ -74,7 +71,6 @@ impl SiteAddresses {
             gateway,
             servers: Some(servers),
             chosen: None,
-            is_lan_chosen: false,
         })
     }
 
@@ -140,15 +136,6 @@ impl SiteAddresses {
         self.chosen = Some((range, vip));
     }
 
-    /// The router's /24, unless the servers are in it, and so presumably their guests.
-    pub(crate) fn router_network(&self) -> Option<Network> {
-        let network = Network::containing(self.gateway.address, 24);
-        let has_servers = self
-            .chosen
-            .is_some_and(|(range, _)| network.contains(range.first));
-        (self.fits_original_plan() && !has_servers).then_some(network)
-    }
-
     /// Puts the addresses into `site`, a site file in which the default addresses are comments.
     pub(crate) fn apply_to(&self, site: &str) -> String {
         let mut site = site.to_owned();
@@ -193,9 +180,6 @@ impl SiteAddresses {
 
         for (key, line) in lines {
             site = set_unless_default(&site, key, &line);
-        }
-        if self.is_lan_chosen {
-            site = uncomment_default(&site, "network", "lan");
         }
         site
     }

@@ -29,6 +29,9 @@ const VALID_KINDS: &str =
 /// The kinds that only Proxmox VE 9 has.
 pub(super) const NEED_PVE9: [&str; 3] = ["ceph", "zfs", "zfs-mirror"];
 
+/// Without a retention, a NAS keeps every backup until it is full. This is a month of weekly ones.
+const NAS_RETENTION: &str = "keep-last=4";
+
 /// The default of `moosefs.goal`.
 const DEFAULT_COPIES: i64 = 2;
 
@@ -80,10 +83,11 @@ impl NfsExport {
 
     /// Declares the export as the storage `name`, and sends the backups there.
     pub(crate) fn add_to(&self, site: &str, name: &str, content: &[&str]) -> String {
+        let site = set_in_section(site, "backup", "retention", NAS_RETENTION);
         format!(
             "{}\n[[storage]]\nname = {name:?}\ntype = \"nfs\"\nserver = {}\nexport = {}\n\
              content = {content:?}\n",
-            set_in_section(site, "backup", "storage", name),
+            set_in_section(&site, "backup", "storage", name),
             Value::from(&self.server),
             Value::from(&self.export)
         )
@@ -151,7 +155,7 @@ impl SharedStorage {
                 "backups stay on the guests' own disks, and are lost with the cluster"
             }
             Self::Nfs(_) => "backups stay on the guests' NAS",
-            Self::Ceph | Self::ZfsPool(_) | Self::None => "there are no backups",
+            Self::Ceph | Self::ZfsPool(_) | Self::None => "backups stay on each node's system disk",
         };
         let question = InitQuestion {
             option: "--backup-storage",

@@ -40,18 +40,6 @@ pub(crate) fn set_in_section(
     [head, &header, &lines.join("\n"), tail].concat()
 }
 
-/// Sets `key` to its default, if `section` only shows that in a comment. `check` then knows that the
-/// user has chosen it.
-pub(crate) fn uncomment_default(site: &str, section: &str, key: &str) -> String {
-    let header = format!("\n[{section}]");
-    let Some((head, rest)) = site.split_once(&header) else {
-        return site.to_owned();
-    };
-    let (body, tail) = rest.split_at(rest.find("\n[").unwrap_or(rest.len()));
-    let body = body.replace(&format!("\n# {key} = "), &format!("\n{key} = "));
-    [head, &header, &body, tail].concat()
-}
-
 /// The key that `line` sets, or shows with its default or an example.
 fn key_of(line: &str) -> Option<&str> {
     let (key, _) = line.trim_start_matches(['#', '~', ' ']).split_once(" = ")?;

@@ -1,7 +1,7 @@
 //! The workstation's own settings, which `init` proposes to a person. A script never gets them.
 
 use std::fs;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr, UdpSocket};
 
 use cias_site::tables::KnownNames;
 
@@ -30,6 +30,14 @@ pub(super) fn keyboard(names: &KnownNames) -> String {
 /// The workstation's router with the prefix of its network, if that has room for servers.
 pub(super) fn gateway() -> Option<String> {
     gateway_in(&read("/proc/net/route")?).filter(|it| SiteAddresses::for_gateway(it).is_ok())
+}
+
+/// The address from which the workstation would reach `router`.
+pub(super) fn address_towards(router: Ipv4Addr) -> Option<IpAddr> {
+    // Connecting a UDP socket only looks up the route, and sends nothing.
+    let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
+    socket.connect((router, 1)).ok()?;
+    Some(socket.local_addr().ok()?.ip())
 }
 
 fn read(path: &str) -> Option<String> {
@@ -78,6 +86,12 @@ mod tests {
         ] {
             assert_eq!(layout_in(settings).as_deref(), wanted);
         }
+    }
+
+    #[test]
+    fn the_own_address_is_the_source_of_the_route() {
+        let own = address_towards(Ipv4Addr::new(127, 0, 0, 9));
+        assert_eq!(own, Some(Ipv4Addr::LOCALHOST.into()));
     }
 
     #[test]

@@ -55,18 +55,11 @@ pub(crate) trait Family: Sync {
     /// Keys that work, but badly: each with a sentence that says why.
     fn risky_keys(&self, site: &Site) -> Vec<(&'static str, String)>;
 
-    /// Keys that the file leaves out although their defaults do not suit this platform, in the form
-    /// of [`Self::risky_keys`].
-    fn risky_defaults(&self, site_file: &LoadedSite) -> Vec<(&'static str, String)>;
-
     /// The file system of the system disk.
     fn system_filesystem<'a>(&self, site: &'a Site) -> &'a str;
 
     /// Who stops a node that has lost the cluster, before its guests start elsewhere.
     fn fencer(&self) -> NodeFencer;
-
-    /// Whether `init` suggests that the cluster removes nodes, and powers off without a UPS.
-    fn suggests_removal_and_power_off(&self) -> bool;
 
     /// Whether Proxmox still has package repositories for this release.
     fn has_repositories(&self) -> bool;

@@ -63,21 +63,12 @@ impl Family for Pve3Family {
         Vec::new()
     }
 
-    fn risky_defaults(&self, _: &LoadedSite) -> Vec<(&'static str, String)> {
-        Vec::new()
-    }
-
     fn system_filesystem<'a>(&self, site: &'a Site) -> &'a str {
         site.install.filesystem.name()
     }
 
     fn fencer(&self) -> NodeFencer {
         NodeFencer::Elector
-    }
-
-    /// The original plan has both.
-    fn suggests_removal_and_power_off(&self) -> bool {
-        true
     }
 
     fn has_repositories(&self) -> bool {

@@ -100,53 +100,6 @@ impl Family for Pve9Family {
         risks
     }
 
-    /// The defaults were made for Proxmox VE 3.2, and stay because existing files rely on them.
-    fn risky_defaults(&self, site_file: &LoadedSite) -> Vec<(&'static str, String)> {
-        let LoadedSite {
-            site, locations, ..
-        } = site_file;
-        let mut risks = Vec::new();
-        let mut warn_if_missing = |key: &'static str, consequence: &str, fix: &str| {
-            if !locations.is_set(key) {
-                risks.push((key, format!("the key is missing, so {consequence}: {fix}")));
-            }
-        };
-
-        // The gateway VM works in no other LAN.
-        if site.gateway.is_none() {
-            warn_if_missing(
-                "network.lan",
-                "the nodes take addresses in 10.0.0.0/8, which cannot change later",
-                "set it to your network",
-            );
-        }
-        warn_if_missing(
-            "watch.minutes",
-            "a node that is unreachable for 30 minutes is removed",
-            "set it to 0 for never, or to 30 if you want that",
-        );
-        if site.power.minutes > 0 {
-            warn_if_missing(
-                "power.ups_only",
-                "a dead switch or router can power the cluster off",
-                "set it to true, or to false if you accept that",
-            );
-        }
-        if site.moosefs.enable || site.backup.storage.is_some() {
-            warn_if_missing(
-                "backup.guests",
-                "the backup is due on Sundays at 02:00, which the start of summer time skips in many countries",
-                "set it to \"0 4 * * 7\"",
-            );
-        }
-        warn_if_missing(
-            "proxmox.repository",
-            "updates need a subscription",
-            "set it to \"no-subscription\", or to \"enterprise\" if you have one",
-        );
-        risks
-    }
-
     /// The answer file knows no ext3.
     fn system_filesystem<'a>(&self, site: &'a Site) -> &'a str {
         let filesystem = site.install.filesystem;
@@ -159,11 +112,6 @@ impl Family for Pve9Family {
 
     fn fencer(&self) -> NodeFencer {
         NodeFencer::HaManager
-    }
-
-    /// Administrators of this release set much up on single nodes, and expect neither.
-    fn suggests_removal_and_power_off(&self) -> bool {
-        false
     }
 
     fn has_repositories(&self) -> bool {

@@ -60,10 +60,11 @@ fn one_choice_gives_a_site_without_warnings_or_moosefs() {
         "{plan}"
     );
 
-    let no_backups = "nothing is backed up outside Ceph";
-    assert_prints(&bench, &init_line("--repository enterprise"), 0, no_backups);
-    assert_prints(&bench, check, 0, no_backups);
-    assert_prints(&bench, check, 0, "subscription key");
+    let needs_key = "subscription key";
+    assert_prints(&bench, &init_line("--repository enterprise"), 0, needs_key);
+    assert_prints(&bench, check, 0, needs_key);
+    let plan = assert_prints(&bench, check, 0, "at 04:00 to cias-backup");
+    assert!(!plan.contains("nothing is backed up"), "{plan}");
 }
 
 #[test]
@@ -89,7 +90,7 @@ fn init_explains_the_choice_and_asks_for_backups_but_not_for_a_gateway() {
     terminal.answer("(yes/no) ", "yes\r\u{4}");
 
     let seen = terminal.end();
-    for wanted in ["suits three", "no backups", "enter nfs=HOST", "code 0"] {
+    for wanted in ["suits three", "backups stay", "enter nfs=HOST", "code 0"] {
         assert!(seen.contains(wanted), "{wanted} in {seen}");
     }
     assert!(

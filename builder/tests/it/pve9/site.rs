@@ -151,7 +151,7 @@ fn a_build_for_proxmox_ve_3_2_refuses_an_nvme_disk() {
 fn the_plan_is_that_of_the_platform() {
     let bench = bench();
     let site = String::from_utf8(bench.bytes("site.toml")).unwrap();
-    let site = site.replace("\nfilesystem = \"ext4\"", "\nfilesystem = \"ext3\"");
+    let site = site.replace("\n# filesystem = \"ext4\"", "\nfilesystem = \"ext3\"");
     common::put(bench.path(), "site.toml", 0o600, site.as_bytes());
 
     let plan = stdout_of(run(&bench, "check --iso in.iso site.toml"));
@@ -189,7 +189,7 @@ fn the_plan_is_that_of_the_platform() {
     for wanted in [
         "(moves with the role)",
         "\ndata      no other disk is touched\n",
-        "\nstorage   neither MooseFS nor Ceph\nguests    not backed up, unless you set backup.storage\n",
+        "\nstorage   neither MooseFS nor Ceph\nguests    backed up on Sundays at 04:00 to cias-backup",
         "\nHA        no guest is added",
         "\npackages  `build` adds keepalived\n",
     ] {

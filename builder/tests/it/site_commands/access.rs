@@ -14,13 +14,10 @@ fn plan_after_init(options: &str) -> String {
 }
 
 #[test]
-fn a_new_site_opens_the_status_page_to_its_administrators() {
+fn a_new_site_opens_the_status_page_only_to_the_administrators_that_are_named() {
     for (options, wanted) in [
-        ("", "10.254.0.254:8007/, for 10.254.0.0/16, 10.0.0.0/24"),
-        (
-            "--names pve1",
-            "10.254.1.100:8007/, for 10.254.0.0/16, 10.0.0.0/24",
-        ),
+        ("", "10.254.0.254:8007/, for 10.254.0.0/16"),
+        ("--names pve1", "10.254.1.100:8007/, for 10.254.0.0/16"),
         (
             "--addresses 10.0.0.5..10.0.0.9",
             "10.0.0.4:8007/, for 10.0.0.0/16",
@@ -36,8 +33,7 @@ fn a_new_site_opens_the_status_page_to_its_administrators() {
         ),
         (
             GATEWAY_VM,
-            "10.254.0.254:8007/ and http://192.0.2.10:60007/, \
-             for 10.254.0.0/16, 10.0.0.0/24, 192.0.2.0/25",
+            "10.254.0.254:8007/ and http://192.0.2.10:60007/, for 10.254.0.0/16",
         ),
     ] {
         let plan = plan_after_init(options);

@@ -32,8 +32,9 @@ fn each_option_decides_its_actions() {
     let gateway = "--auto-remove no --gateway-vm appliance --gateway-vm-address 192.0.2.10/24 \
                    --gateway-vm-router 192.0.2.1 --gateway-vm-guest-address 192.0.2.11";
     for (options, wanted) in [
+        ("", "power-off restart-guests reset-node freeze-guests"),
         (
-            "",
+            "--auto-restore auto",
             "remove-node power-off restart-guests reset-node restore-guests freeze-guests",
         ),
         (
@@ -41,10 +42,10 @@ fn each_option_decides_its_actions() {
             "power-off restart-guests reset-node restore-guests freeze-guests",
         ),
         (
-            "--auto-power-off never --auto-restore never",
+            "--proxmox-version 3.2 --auto-power-off never",
             "remove-node restart-guests reset-node freeze-guests",
         ),
-        ("--auto-reset no", "remove-node power-off"),
+        ("--auto-reset no", "power-off"),
         (
             gateway,
             "power-off restart-guests reset-node freeze-guests restore-gateway",
@@ -126,21 +127,20 @@ fn wrong_and_contradictory_options_write_nothing() {
 }
 
 #[test]
-fn only_a_new_site_for_proxmox_ve_9_neither_removes_nodes_nor_powers_off_without_a_ups() {
+fn proxmox_ve_9_removes_nodes_and_powers_off_without_a_ups_only_on_request() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
     pve9::iso(dir);
     for (options, wanted, needs_ups) in [
-        // This file has none of the keys, like one of an earlier release.
-        ("", "remove-node power-off restart-guests reset-node", false),
+        ("", "power-off restart-guests reset-node", true),
         (
             "--force --iso in.iso",
             "power-off restart-guests reset-node",
             true,
         ),
         (
-            "--force --iso in.iso --auto-reset no --auto-power-off 15",
-            "power-off",
+            "--force --iso in.iso --auto-reset no --auto-power-off 15 --auto-remove 30",
+            "remove-node power-off",
             false,
         ),
     ] {
@@ -170,7 +170,7 @@ fn the_questions_for_proxmox_ve_9_name_the_price_of_its_ha() {
     terminal.take_defaults(5);
     terminal.answer("any of them? yes or no [no]: ", "yes\r");
     terminal.take_defaults(4);
-    for prompt in ["view [none]: ", "[never]: ", "[ups]: ", "[yes]: "] {
+    for prompt in ["view [", "[never]: ", "[ups]: ", "[yes]: "] {
         terminal.answer(prompt, "\r");
     }
     terminal.answer("(yes/no) ", "yes\r");
@@ -183,19 +183,20 @@ fn the_questions_for_proxmox_ve_9_name_the_price_of_its_ha() {
 }
 
 #[test]
-fn a_new_site_formats_once_and_an_older_one_that_wipes_at_every_boot_gets_a_warning() {
+fn a_site_formats_once_and_one_that_wipes_at_every_boot_gets_a_warning() {
     let dir = tempfile::tempdir().unwrap();
     init_with(dir.path(), "");
     let file = dir.path().join("site.toml");
     let written = std::fs::read_to_string(&file).unwrap();
-    let new_key = "\nfirst_setup_only = true\n";
+    let default = "\n# first_setup_only = true\n";
+    let always = "\nfirst_setup_only = false\n";
 
     for (key, wipe, when, warns) in [
-        (new_key, "all", "at a server's first setup", false),
-        ("\n", "blank", "at every boot", false),
-        ("\n", "foreign", "at every boot", true),
+        (default, "all", "at a server's first setup", false),
+        (always, "blank", "at every boot", false),
+        (always, "foreign", "at every boot", true),
     ] {
-        let site = written.replace(new_key, &format!("{key}wipe = {wipe:?}\n"));
+        let site = written.replace(default, &format!("{key}wipe = {wipe:?}\n"));
         std::fs::write(&file, site).unwrap();
         let output = builder(dir.path(), &["check", "site.toml"]);
         assert!(text(&output.stdout).contains(when), "{output:?}");

@@ -33,8 +33,6 @@ fn import(answer: &str, options: &str) -> (Site, Vec<String>) {
         assert!(text(&output.stderr).contains(&format!("note: {key}: ")));
         keys.push(key.to_owned());
     }
-    let has_warned = text(&output.stderr).contains("network.lan: the key is missing");
-    assert_eq!(has_warned, keys.iter().any(|key| key == "network"));
     (loaded.site, keys)
 }
 

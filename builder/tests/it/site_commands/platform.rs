@@ -1,4 +1,4 @@
-//! Which release of Proxmox VE the commands take a site for, and the defaults that do not suit it.
+//! Which release of Proxmox VE the commands take a site for, and its defaults.
 
 use std::fs;
 use std::path::Path;
@@ -30,7 +30,7 @@ fn directory_with_iso() -> tempfile::TempDir {
 }
 
 #[test]
-fn check_and_match_follow_the_recorded_release_or_say_what_they_assume() {
+fn check_and_match_follow_the_recorded_release_and_only_check_assumes_one() {
     let directory = directory_with_iso();
     let dir = directory.path();
     let server = facts(&[disk("nvme0n1", 500 * GB), disk("sda", 2000 * GB)]);
@@ -49,21 +49,28 @@ fn check_and_match_follow_the_recorded_release_or_say_what_they_assume() {
             "/dev/sda",
         ),
         ("--proxmox-version 3.2", "Proxmox VE 3.2", "/dev/sda"),
-        ("", "Proxmox VE 3.2", "/dev/sda"),
     ] {
-        let is_assumed = options.is_empty();
         let init = init_with(dir, &format!("--force {options}"));
         assert!(init.status.success(), "{init:?}");
-        assert_eq!(text(&init.stderr).contains(ASSUMPTION), is_assumed);
+        assert!(!text(&init.stderr).contains(ASSUMPTION));
 
         let forecast = report(dir, "match site.toml facts.json");
         assert_eq!(forecast.0["machines"][0]["system"]["path"], erased);
         for (json, errors) in [forecast, report(dir, "check site.toml")] {
             assert_eq!(json["platform"], platform, "{options}");
-            assert_eq!(json["platform_assumed"], is_assumed, "{options}");
-            assert_eq!(errors.contains(ASSUMPTION), is_assumed, "{errors}");
+            assert_eq!(json["platform_assumed"], false, "{options}");
+            assert!(!errors.contains(ASSUMPTION), "{errors}");
         }
     }
+
+    assert!(text(&init_with(dir, "--force").stderr).contains(ASSUMPTION));
+    let (json, errors) = report(dir, "check site.toml");
+    assert!(json["platform_assumed"] == true && errors.contains(ASSUMPTION));
+    let refusal = builder(dir, &["match", "site.toml", "facts.json"]);
+    assert_eq!(refusal.status.code(), Some(3));
+    assert!(text(&refusal.stderr).contains("give --iso, or set proxmox.version"));
+    let (forecast, _) = report(dir, "match --iso 9.iso site.toml facts.json");
+    assert_eq!(forecast["machines"][0]["system"]["path"], "/dev/nvme0n1");
 }
 
 #[test]
@@ -87,45 +94,57 @@ fn an_iso_changes_nothing_for_its_own_release_and_refuses_the_other() {
 }
 
 #[test]
-fn proxmox_ve_9_warns_of_old_defaults_unless_the_user_chose_them() {
-    let directory = directory_with_iso();
+fn init_differs_from_the_parser_only_in_what_is_no_matter_of_safety() {
+    let load = |dir: &Path| cias_site::load(&dir.join("site.toml")).unwrap().site;
+    for version in ["", "3.2", "9"] {
+        let directory = tempfile::tempdir().unwrap();
+        let dir = directory.path();
+        let mut minimal = cias_site::testing::example()
+            + "[network]\nlan = '192.168.1.0/24'\ngateway = '192.168.1.1'\nvip = '192.168.1.10'\n\
+               [nodes]\naddresses = '192.168.1.11..192.168.1.19'\n";
+        let mut options =
+            "--gateway 192.168.1.1/24 --addresses 192.168.1.11..192.168.1.19".to_owned();
+        if !version.is_empty() {
+            minimal = format!("{minimal}[proxmox]\nversion = '{version}'\n");
+            options = format!("{options} --proxmox-version {version}");
+        }
+        init_with(dir, &options);
+
+        let minimal = cias_site::from_text(&minimal).unwrap();
+        let changes = cias_site::changes::between(&minimal, &load(dir)).unwrap();
+        let mut keys: Vec<String> = changes.into_iter().map(|change| change.name).collect();
+        keys.retain(|key| !key.starts_with("site.") && key != "network.vrid");
+        // Without a rule for the system disk, a server with two disks stops and erases nothing.
+        assert_eq!(keys, ["install.disk"], "{version}");
+
+        assert!(minimal.moosefs.is_closed() && minimal.power.ups_only);
+        assert!(minimal.disks.first_setup_only && minimal.role.wait_for_lan);
+        assert_eq!(minimal.local_restore_delay(), None);
+        assert_eq!(minimal.watch.minutes > 0, version == "3.2");
+        assert_eq!(minimal.install.filesystem.name(), "ext4");
+    }
+}
+
+#[test]
+fn init_limits_the_backups_on_a_nas() {
+    let directory = tempfile::tempdir().unwrap();
     let dir = directory.path();
-    let missing_keys = |line| {
-        let (json, _) = report(dir, line);
-        let warnings = json["warnings"].as_array().unwrap().iter();
-        let keys = warnings.filter_map(|warning| {
-            let (place, _) = warning.as_str()?.split_once(": the key is missing")?;
-            place.rsplit(' ').next()
-        });
-        keys.collect::<Vec<_>>().join(" ")
-    };
-
-    let init = init_with(dir, "--iso 9.iso");
-    assert!(text(&init.stderr).contains("network.lan: the key is missing"));
-    assert_eq!(
-        missing_keys("check site.toml"),
-        "network.lan proxmox.repository"
-    );
-
-    init_with(
-        dir,
-        "--force --iso 9.iso --gateway 10.0.0.254/8 --auto-remove 30 --auto-power-off 15 --repository enterprise",
-    );
-    assert_eq!(missing_keys("check site.toml"), "");
-
-    fs::write(dir.join("site.toml"), cias_site::testing::example()).unwrap();
-    assert_eq!(missing_keys("check site.toml"), "");
-    assert_eq!(
-        missing_keys("check --iso 9.iso site.toml"),
-        "network.lan watch.minutes power.ups_only backup.guests proxmox.repository"
-    );
+    for (options, wanted) in [
+        ("--force", None),
+        ("--force --backup-storage nfs=10.0.0.5:/a", Some(4)),
+        ("--force --shared-storage nfs=10.0.0.5:/a", Some(4)),
+    ] {
+        init_with(dir, options);
+        let site = cias_site::load(&dir.join("site.toml")).unwrap().site;
+        assert_eq!(site.backup.kept_count(), wanted, "{options}");
+    }
 }
 
 #[test]
 fn match_warns_if_hard_disks_and_ssds_would_share_the_pool() {
     let directory = tempfile::tempdir().unwrap();
     let dir = directory.path();
-    init_with(dir, "");
+    init_with(dir, "--proxmox-version 3.2");
     for (name, is_rotational) in [("hdd", true), ("ssd", false)] {
         let mut server = facts(&[disk("sda", 500 * GB), disk("sdb", 2000 * GB)]);
         server["disks"][1]["rotational"] = json!(is_rotational);
