@@ -44,6 +44,20 @@ fn nothing_is_removed_while_a_listing_or_the_record_cannot_be_read() {
 }
 
 #[test]
+fn a_silent_nodes_local_vm_is_restored_only_if_the_site_asks_for_it() {
+    for (keys, wanted) in [
+        ("", "the newest disks of guests that were not restored: 101"),
+        ("restore_minutes = 'auto'", "its local guests are restored"),
+    ] {
+        let site = format!("[moosefs]\nenable = false\n[guests]\n{keys}\n");
+        let node = super::master(&[Died, Alive], &site);
+        let config = "etc/pve/nodes/b/qemu-server/101.conf";
+        node.put(config, "virtio0: local:101/disk.raw\n");
+        assert_prints(&node, "watch nodes --later 30 --dry-run", 0, &[wanted]);
+    }
+}
+
+#[test]
 fn a_node_that_went_off_before_the_master_booted_stays() {
     let node = pve9_master(&[Died, Alive], "");
     let watch = "watch nodes --later 30 --dry-run";

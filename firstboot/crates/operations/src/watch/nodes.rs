@@ -198,7 +198,8 @@ fn restore_or_remove(pass: &WatchPass, name: &str, outage: &mut Outage) -> Resul
         .any(|open| open.planned.from == name && !open.planned.method.is_migration());
     let local_guests = guests_with_local_disks(local_node.root, name)?;
 
-    let step = next_step(is_moving, &local_guests, outage.has_restored);
+    let may_restore = !outage.has_restored && local_node.site.local_restore_delay().is_some();
+    let step = next_step(is_moving, &local_guests, may_restore);
     if step == RemovalStep::Remove {
         user_storage::require_node_unused(local_node, name)?;
     }
@@ -249,15 +250,15 @@ enum RemovalStep {
     Remove,
 }
 
-fn next_step(is_moving: bool, local_guests: &BTreeSet<u32>, has_restored: bool) -> RemovalStep {
+fn next_step(is_moving: bool, local_guests: &BTreeSet<u32>, may_restore: bool) -> RemovalStep {
     if is_moving {
         RemovalStep::Wait
     } else if local_guests.is_empty() {
         RemovalStep::Remove
-    } else if has_restored {
-        RemovalStep::Keep
-    } else {
+    } else if may_restore {
         RemovalStep::Restore
+    } else {
+        RemovalStep::Keep
     }
 }
 
@@ -403,7 +404,7 @@ mod tests {
             ));
             let guests = guests_with_local_disks(&tree.root(), "b").unwrap();
             assert_eq!(
-                next_step(is_moving, &guests, has_restored),
+                next_step(is_moving, &guests, !has_restored),
                 wanted,
                 "{what}"
             );
