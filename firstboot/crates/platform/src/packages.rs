@@ -13,6 +13,9 @@ pub const DPKG_STATUS_FILE: &str = "/var/lib/dpkg/status";
 /// Where dpkg keeps the file list and the maintainer scripts of each installed package.
 pub const DPKG_INFO_DIR: &str = "/var/lib/dpkg/info";
 
+/// The package that `cias upgrade` is installing, and may still take back.
+pub const PENDING_PACKAGE: &str = "/var/lib/cias/next.deb";
+
 /// One paragraph of the status file. A missing field is `unknown`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DpkgPackage<'a> {

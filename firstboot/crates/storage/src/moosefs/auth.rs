@@ -8,13 +8,13 @@ use anyhow::Result;
 use cias_host::system::Sysroot;
 use cias_host::{files, hex};
 use cias_platform::pmxcfs;
-use cias_platform::pmxcfs::cias::{CHUNKSERVER_AUTH, MOOSEFS_CREATED};
+use cias_platform::pmxcfs::cias::CHUNKSERVER_AUTH;
 use cias_site::Site;
 use cias_site::region::keyed_hash;
 
 use super::config_file::ConfigFile;
+use super::creation;
 use super::parse::{normalized_lines, split_setting};
-use super::{MFS_DATA_DIR, metadata};
 
 /// The setting that holds the code, in the configuration of both daemons.
 pub(crate) const AUTH_CODE_KEY: &str = "AUTH_CODE";
@@ -49,20 +49,10 @@ pub(crate) fn is_required(root: &Sysroot) -> bool {
 
 /// What `/etc/pve` says about requiring the code, or `None` if that cannot be read.
 fn cluster_setting(root: &Sysroot) -> Option<bool> {
-    if !pmxcfs::is_mounted(root) {
-        return None;
-    }
-
-    let exists = |path: &str| root.path(path).try_exists().ok();
-    if exists(CHUNKSERVER_AUTH)? {
-        return Some(true);
-    }
-
     // The founder creates the marker together with the file system, and other nodes may be
     // configured before that. So a cluster that has no file system yet requires the code.
-    let names = metadata::list_directory(root, MFS_DATA_DIR).ok()?;
-    let has_metadata = !metadata::metadata_files(names.iter().map(String::as_str)).is_empty();
-    Some(!exists(MOOSEFS_CREATED)? && !has_metadata)
+    let is_new = creation::is_still_to_begin(root)?;
+    Some(is_new || root.path(CHUNKSERVER_AUTH).try_exists().ok()?)
 }
 
 /// Turns authentication on or off for the cluster. Each node follows at its next `cias run`.

@@ -139,6 +139,18 @@ fn disks_with_chunks(system: &System, disks: Vec<DataDisk>) -> Result<Vec<String
     Ok(mount_points)
 }
 
+/// Whether the cluster has no file system yet, or `None` if that cannot be read.
+pub(super) fn is_still_to_begin(root: &Sysroot) -> Option<bool> {
+    if !pmxcfs::is_mounted(root) {
+        return None;
+    }
+    if root.path(MOOSEFS_CREATED).try_exists().ok()? {
+        return Some(false);
+    }
+    let names = metadata::list_directory(root, MFS_DATA_DIR).ok()?;
+    Some(metadata::metadata_files(names.iter().map(String::as_str)).is_empty())
+}
+
 /// Whether this node is creating the file system, and its disks are known to hold no data.
 pub(crate) fn is_unfinished_and_empty(system: &System) -> Result<bool> {
     if !system.root.try_exists(CREATION_MARKER)? {

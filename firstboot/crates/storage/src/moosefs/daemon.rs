@@ -251,6 +251,11 @@ impl MfsDaemon {
         files::write(&root.path(&self.reload_marker()), "", 0o644)
     }
 
+    /// Whether the daemon runs, and may not have read its current configuration. Runs no program.
+    pub(super) fn needs_reload(self, root: &Sysroot) -> bool {
+        self.pid(root).is_some() && root.exists(&self.reload_marker())
+    }
+
     /// The action, `start` or `reload`, that would have the daemon run with its current
     /// configuration.
     pub fn pending_action(self, system: &System) -> Result<Option<&'static str>> {

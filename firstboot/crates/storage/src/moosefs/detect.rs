@@ -8,7 +8,7 @@ use cias_platform::packages::{self, DpkgPackage, parse_status};
 use cias_state::shared_storage::SharedStorage;
 use serde::{Deserialize, Serialize};
 
-use super::dialect::{ALL_DIALECTS, DEBIAN_V4, Dialect};
+use super::dialect::{ALL_DIALECTS, DEBIAN_V4, Dialect, V4};
 
 /// The version of `cias-moosefs` in release 0.5.0, whose mount can lose writes.
 pub const FAULTY_VERSION: &str = "4.57.5-1+cias4";
@@ -64,6 +64,24 @@ pub fn origin(root: &Sysroot) -> Result<MooseFsOrigin> {
         }
         (_, Some(_)) => MooseFsOrigin::Interrupted,
     })
+}
+
+/// Whether this `version` of `cias-moosefs` can prove a storage key.
+pub fn is_version_with_key(version: &str) -> bool {
+    let revision = version.rsplit_once("+cias");
+    revision.is_some_and(|(upstream, revision)| {
+        !upstream.starts_with(DEBIAN_13_VERSION) || revision.parse().is_ok_and(|it: u32| it >= 5)
+    })
+}
+
+/// Whether the installed programs can prove a storage key. Running ones may be older.
+pub fn can_prove_key(root: &Sysroot) -> Result<bool> {
+    let status = root.try_read_text(packages::DPKG_STATUS_FILE)?;
+    Ok(parse_status(&status.unwrap_or_default()).any(|package| {
+        V4.packages.contains(&package.name)
+            && package.has_files()
+            && is_version_with_key(package.version)
+    }))
 }
 
 fn may_run_moosefs(root: &Sysroot) -> bool {

@@ -25,6 +25,8 @@ pub mod file_users;
 pub mod full;
 pub(crate) mod goal;
 pub mod history;
+pub mod key_file;
+pub mod key_rounds;
 #[cfg(test)]
 mod known_settings;
 mod locality;
@@ -38,6 +40,7 @@ pub mod old_mount;
 pub mod open_mounts;
 pub(crate) mod parse;
 pub mod password;
+pub mod proof;
 pub mod protocol;
 mod quiet_stop;
 pub mod quorum;

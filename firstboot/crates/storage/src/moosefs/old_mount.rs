@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::detect::{self, FAULTY_VERSION, MooseFsOrigin};
 use super::dialect::Dialect;
+use super::key_rounds::local::is_named_for_mounts;
 use super::mount_point::{MFS_MOUNT_POINT, is_moosefs_mounted};
 use super::open_mounts;
 
@@ -26,6 +27,10 @@ const HARD_MOUNT_MARKER: &str = "/run/cias/mount-is-hard";
 
 /// Holds the version of the package whose program serves the mount.
 const MOUNT_VERSION_FILE: &str = "/run/cias/mount-version";
+
+/// Written after the [`HARD_MOUNT_MARKER`] if the mount is given the key file. Release 0.5.0 renews
+/// only that marker when it mounts, so this one counts only if it is not older.
+const KEYED_MOUNT_MARKER: &str = "/run/cias/mount-has-key-file";
 
 /// This file exists once the kernel has refused to unmount an old mount that seemed unused.
 const BUSY_MOUNT_MARKER: &str = "/run/cias/soft-mount-is-busy";
@@ -99,7 +104,19 @@ pub(super) fn mark_current(root: &Sysroot, dialect: &Dialect) -> Result<()> {
     if let Ok(MooseFsOrigin::Builder(version)) = detect::origin(root) {
         write_marker(root, MOUNT_VERSION_FILE, &version)?;
     }
-    write_marker(root, HARD_MOUNT_MARKER, program_label(dialect))
+    files::remove(&root.path(KEYED_MOUNT_MARKER))?;
+    write_marker(root, HARD_MOUNT_MARKER, program_label(dialect))?;
+    if is_named_for_mounts(root)? {
+        write_marker(root, KEYED_MOUNT_MARKER, "")?;
+    }
+    Ok(())
+}
+
+/// Whether there is a mount that cannot prove the storage key.
+pub(super) fn lacks_key_file(root: &Sysroot) -> bool {
+    let written_at = |marker| std::fs::metadata(root.path(marker)).ok()?.modified().ok();
+    let times = written_at(KEYED_MOUNT_MARKER).zip(written_at(HARD_MOUNT_MARKER));
+    is_moosefs_mounted(root) && times.is_none_or(|(keyed, mounted)| keyed < mounted)
 }
 
 /// Records that the old mount is in use by something that has no open file there.
@@ -114,7 +131,8 @@ pub fn forget_busy(root: &Sysroot) -> Result<()> {
 
 /// Whether the mount is old and can be replaced without disturbing anybody.
 pub fn can_be_replaced(root: &Sysroot) -> bool {
-    let is_old = is_outdated(root) || open_mounts::predates_password(root);
+    let predates_key_file = lacks_key_file(root) && is_named_for_mounts(root).unwrap_or(false);
+    let is_old = is_outdated(root) || open_mounts::predates_password(root) || predates_key_file;
     is_old && !root.exists(BUSY_MOUNT_MARKER) && mount_users(root).is_empty()
 }
 

@@ -44,7 +44,7 @@ impl MountPassword {
         }
     }
 
-    fn read_file(self, root: &Sysroot) -> Result<String> {
+    pub(super) fn read_file(self, root: &Sysroot) -> Result<String> {
         Ok(files::read_editable(&root.path(self.file()))?.unwrap_or_default())
     }
 
@@ -76,15 +76,14 @@ impl MountPassword {
     }
 
     pub(super) fn update_file(self, root: &Sysroot, site: &Site) -> Result<()> {
-        let text = self.wanted_text(&self.read_file(root)?, site)?;
+        self.write_file(root, &self.wanted_text(&self.read_file(root)?, site)?)
+    }
+
+    pub(super) fn write_file(self, root: &Sysroot, text: &str) -> Result<()> {
         if !root.exists(MFS_CONFIG_DIR) {
             files::create_dir(&root.path(MFS_CONFIG_DIR), 0o755)?;
         }
-        files::write(
-            &root.path(self.file()),
-            files::encode_lossless(&text),
-            0o600,
-        )
+        files::write(&root.path(self.file()), files::encode_lossless(text), 0o600)
     }
 }
 
@@ -110,7 +109,8 @@ mod tests {
         assert_eq!(text, format!("mfsnice=0\n{PASSWORD_COMMENT}{line}"));
         assert_eq!(node.wanted_text(&text, &closed).unwrap(), text);
 
-        let opened = node.wanted_text(&format!("{text}nodev\n"), &example_site());
+        let open = example_with("[moosefs]\nclosed = false\n");
+        let opened = node.wanted_text(&format!("{text}nodev\n"), &open);
         assert_eq!(opened.unwrap(), "mfsnice=0\nnodev\n");
     }
 

@@ -1,25 +1,24 @@
 //! The step *configure `MooseFS`*: writes its files and disables the init scripts of its packages.
 
-use std::os::unix::fs::MetadataExt;
-
 use anyhow::{Context, Result};
 use cias_host::files;
 use cias_host::system::{Sysroot, System};
 use cias_platform::init;
 use cias_site::Site;
 use cias_state::owned_file;
+use cias_state::role::MasterRole;
 use cias_state::step::StepFinding;
-use nix::unistd::geteuid;
 
-use super::super::account::{daemon_account, is_owned_by};
+use super::super::account::{SECRET_MODE, has_secret_access, secret_owner};
 use super::super::conf::{DRAIN_MARKER, MAX_REVEALED_BYTES, render_closed_exports, render_config};
 use super::super::config_file::{ConfigFile, GENERATED_HEADER, MFS_CONFIG_DIR};
 use super::super::daemon::MfsDaemon;
 use super::super::data_disks::{DiskAccess, mounted_data_disks};
 use super::super::dialect::Dialect;
+use super::super::key_rounds::{self, local as own_key};
 use super::super::parse::normalized_lines;
 use super::super::password::{self, MountPassword};
-use super::super::{auth, open_mounts};
+use super::super::{auth, detect, open_mounts};
 use super::{MooseFsStep, StepContext};
 use crate::disks::ownership::remember_configured_disks;
 use crate::disks::record::{DiskRecord, MountState};
@@ -27,10 +26,6 @@ use crate::recovery::{chunks, hold};
 
 /// The mode of a file without a secret.
 const PUBLIC_MODE: u32 = 0o644;
-
-/// The mode of a file with a code or a password. The daemons reload it after dropping root
-/// privileges, so their group must be able to read it.
-const SECRET_MODE: u32 = 0o640;
 
 pub(super) const WRITE_CONFIG: MooseFsStep = MooseFsStep {
     name: "configure MooseFS",
@@ -44,6 +39,9 @@ enum Action {
     SetAside(ConfigFile),
     Write(ConfigFile, String),
     UpdatePassword(MountPassword),
+    RequireFirstKey,
+    UpdateKeyFile,
+    NameKeyFileForMounts(bool),
 }
 
 impl Action {
@@ -60,6 +58,11 @@ impl Action {
             }
             Self::Write(file, _) => format!("write {}", file.path()),
             Self::UpdatePassword(password) => format!("update the password in {}", password.file()),
+            Self::RequireFirstKey => "make the cluster's storage key".to_owned(),
+            Self::UpdateKeyFile => format!("write {}", own_key::KEY_FILE),
+            Self::NameKeyFileForMounts(_) => {
+                format!("update mfskeyfile in {}", MountPassword::Node.file())
+            }
         }
     }
 
@@ -78,6 +81,9 @@ impl Action {
                 }
                 password.update_file(root, site)
             }
+            Self::RequireFirstKey => key_rounds::require_first_key(root),
+            Self::UpdateKeyFile => own_key::follow_cluster(root, site).map(drop),
+            Self::NameKeyFileForMounts(is_named) => own_key::name_for_mounts(root, *is_named),
             Self::Write(file, text) => {
                 if *file == ConfigFile::Disks {
                     remember_configured_disks(root)?;
@@ -102,23 +108,6 @@ fn has_secret(text: &str) -> bool {
     auth::parse_auth_code(text).is_some() || password::is_in_exports(text)
 }
 
-/// The owner and group of a file with a secret: root, who runs this program, and the daemons'
-/// group.
-fn secret_owner(root: &Sysroot) -> Result<(u32, u32)> {
-    Ok((geteuid().as_raw(), daemon_account(root)?.1))
-}
-
-/// Whether `file` has the owner and mode that its `text` requires.
-fn has_right_access(root: &Sysroot, file: ConfigFile, text: &str) -> Result<bool> {
-    if !has_secret(text) {
-        return Ok(true);
-    }
-    let path = file.path();
-    let has_mode =
-        std::fs::metadata(root.path(&path)).is_ok_and(|found| found.mode() & 0o777 == SECRET_MODE);
-    Ok(has_mode && is_owned_by(root, &path, secret_owner(root)?))
-}
-
 /// The daemon that reads the file.
 fn daemon_reading(file: ConfigFile) -> MfsDaemon {
     match file {
@@ -126,6 +115,22 @@ fn daemon_reading(file: ConfigFile) -> MfsDaemon {
         ConfigFile::Metalogger => MfsDaemon::Metalogger,
         ConfigFile::Chunkserver | ConfigFile::Disks => MfsDaemon::Chunkserver,
     }
+}
+
+/// The key file comes before all that names it, because a program refuses connections without it.
+fn plan_key_file(node: &StepContext, root: &Sysroot, can_prove: bool) -> Result<Vec<Action>> {
+    let mut actions = Vec::new();
+    let makes_first_key = node.role == MasterRole::Founder && node.site.moosefs.is_closed();
+    if can_prove && makes_first_key && key_rounds::is_before_first_key(root)? {
+        actions.extend([Action::RequireFirstKey, Action::UpdateKeyFile]);
+    } else if can_prove && !own_key::is_key_file_current(root, &node.site)? {
+        actions.push(Action::UpdateKeyFile);
+    }
+
+    if own_key::is_named_for_mounts(root)? != can_prove {
+        actions.push(Action::NameKeyFileForMounts(can_prove));
+    }
+    Ok(actions)
 }
 
 fn plan(node: &StepContext, dialect: &Dialect, system: &System) -> Result<Vec<Action>> {
@@ -146,10 +151,13 @@ fn plan(node: &StepContext, dialect: &Dialect, system: &System) -> Result<Vec<Ac
         }
     }
 
+    let can_prove = detect::can_prove_key(&system.root)?;
+    actions.extend(plan_key_file(node, &system.root, can_prove)?);
+
     let requires_auth = auth::is_required(&system.root);
     let requires_password = open_mounts::is_password_required(&system.root, &node.site)?;
     for file in ConfigFile::ALL {
-        let wanted = if file == ConfigFile::Exports && requires_password {
+        let mut wanted = if file == ConfigFile::Exports && requires_password {
             render_closed_exports(dialect, &node.site)?
         } else {
             render_config(
@@ -161,6 +169,7 @@ fn plan(node: &StepContext, dialect: &Dialect, system: &System) -> Result<Vec<Ac
                 requires_auth,
             )?
         };
+        wanted.extend(own_key::setting_line(file).filter(|_| can_prove));
         let existing = if system.root.exists(&file.path()) {
             Some(system.root.read_text(&file.path())?)
         } else {
@@ -175,7 +184,9 @@ fn plan(node: &StepContext, dialect: &Dialect, system: &System) -> Result<Vec<Ac
         let lacks_padding = existing
             .as_ref()
             .is_some_and(|text| password::is_in_exports(text) && text.len() <= MAX_REVEALED_BYTES);
-        if is_current && !lacks_padding && has_right_access(&system.root, file, &wanted)? {
+        let has_right_access =
+            !has_secret(&wanted) || has_secret_access(&system.root, &file.path())?;
+        if is_current && !lacks_padding && has_right_access {
             continue;
         }
         if existing.is_some() && !is_ours {

@@ -12,6 +12,8 @@ mod creation_tests;
 mod daemons;
 mod files;
 mod first_disk;
+#[cfg(test)]
+mod key_tests;
 mod master;
 mod mount;
 mod protect;

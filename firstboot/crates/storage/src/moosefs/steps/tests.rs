@@ -475,12 +475,12 @@ fn a_changed_file_causes_a_reload_and_foreign_files_are_kept() {
     let text = fs::read_to_string(&path).unwrap();
     fs::write(&path, text.replace(" / ", "   / ")).unwrap();
     assert_eq!(provision(&world, true), [""; 0]);
-    fs::write(&path, text.replace("/16", "/8")).unwrap();
+    fs::write(&path, text.replace(" ro,", " rw,")).unwrap();
     assert_eq!(provision(&world, true), ["mfsmaster reload"]);
     assert_eq!(fs::read_to_string(&path).unwrap(), text);
     assert_eq!(
         root.read_text("/etc/mfs/mfsexports.cfg.last").unwrap(),
-        text.replace("/16", "/8")
+        text.replace(" ro,", " rw,")
     );
 
     // A change of the disks concerns only the chunkserver.
