@@ -31,6 +31,7 @@ pub(super) fn check(system: &System, node: &ProbedNode) -> Result<Outcome> {
         let mut findings: Vec<_> = nodes.iter().map(|node| open_mount(node)).collect();
         let blocked = noexec::describe_blocked_guests(&root, &site).unwrap_or_default();
         findings.extend(super::joined(FindingKind::Mount, "noexec", &blocked));
+        findings.extend(super::storage_key::find_awaited_nodes(&root));
         findings
     };
     Ok(Some(
@@ -46,11 +47,12 @@ fn open_storage(site: &Site) -> Problem {
         .map(ToString::to_string)
         .collect();
     let message = format!(
-        "the storage is open, so any machine in {} can read and delete all disks on MooseFS: set \
-         `closed = true` under [moosefs] with `cias site apply`, or `closed = false` to accept that",
+        "the storage is open, so any machine in {} can read and delete all disks on MooseFS: \
+         finish the upgrade, which closes it, or set moosefs.closed = false to accept that",
         networks.join(", ")
     );
     Problem::of_kind(FindingKind::SiteFile, "open-storage", message)
+        .with_command("cias upgrade --finish")
 }
 
 fn open_mount(node: &str) -> Problem {

@@ -24,6 +24,7 @@ use cias_storage::moosefs::detect::{self, MooseFsOrigin};
 use cias_storage::moosefs::old_mount;
 use nix::sys::signal::{Signal, kill};
 
+use super::storage_key;
 use super::update::mounts::MountReplacement;
 use super::upgrade::UpgradeOptions;
 use crate::common::local_node::{Confirmation, LocalNode, SETTLE_TIMEOUT, confirm, refused};
@@ -80,6 +81,12 @@ pub(super) fn run(
         .context(PRECONDITION)?;
     plan.append(mounts.plan.clone());
 
+    let ends_proof = !detect::is_version_with_key(version);
+    if ends_proof {
+        let line = storage_key::describe_suspension(local_node)?;
+        plan.steps.extend(line);
+    }
+
     // A node takes this lock by itself to plan or to make its guests' moves.
     let lock = local_node.lock_operations()?;
     let mut done = OperationReport::default();
@@ -93,7 +100,10 @@ pub(super) fn run(
     if has_work && !confirm(confirmation, &plan, "yes")? {
         return Ok(plan);
     }
+    let suspension = ends_proof.then(|| storage_key::suspend_proof(local_node));
+    let _suspension = suspension.transpose()?;
     if !to_update.is_empty() {
+        local_node.record_begin()?;
         update_nodes(local_node, &to_update, package)
             .context("the upgrade of MooseFS is unfinished, and the same command continues it")?;
     }

@@ -10,22 +10,21 @@ use cias_host::outcome::ErrorClass;
 use cias_host::runner::Command;
 use cias_machine::packages::MOOSEFS_4_PACKAGES;
 use cias_platform::cluster::durability;
+use cias_platform::packages::PENDING_PACKAGE;
 use cias_platform::pmxcfs::cias::LAST_UPGRADE;
 use cias_platform::{Platform, packages, pmxcfs};
 use cias_site::installed::SITE_FILE;
 use cias_site::schema::releases::{keys_newer_than, version_numbers};
 use cias_state::role::is_voting;
+use cias_storage::moosefs::key_rounds::{self, is_release_without_key};
 use sha2::{Digest, Sha256};
 
-use super::moosefs_upgrade;
+use super::{moosefs_upgrade, storage_key};
 use crate::common::local_node::{Confirmation, LocalNode, confirm};
 use crate::common::report::OperationReport;
 use crate::common::request::{self, NodeVersions};
 
 const PACKAGE_NAME: &str = "cias-firstboot";
-
-/// The package that is being installed.
-const PENDING_PACKAGE: &str = "/var/lib/cias/next.deb";
 
 /// The package that the last upgrade installed.
 const CURRENT_PACKAGE: &str = "/var/lib/cias/current.deb";
@@ -74,6 +73,7 @@ pub fn run(
 
     let mut plan = OperationReport::default();
     let mut to_update = Vec::new();
+    let mut ends_proof = false;
     for peer in &members {
         let NodeVersions {
             installed,
@@ -82,7 +82,9 @@ pub fn run(
         let name = &peer.name;
         if let Some(target) = new_version.clone().or(previous) {
             require_readable_by(&local_node.root.read_text(SITE_FILE)?, &target)?;
+            super::finish::require_same_meaning(local_node.root, &target)?;
             to_update.push(peer);
+            ends_proof |= is_release_without_key(&target);
             plan.steps
                 .push(format!("{name} goes from {installed} to {target}"));
         } else {
@@ -97,15 +99,22 @@ pub fn run(
     if package.is_none() {
         plan.steps.push("MooseFS keeps its version".to_owned());
     }
+    if ends_proof {
+        let line = storage_key::describe_suspension(local_node)?;
+        plan.steps.extend(line);
+    }
     if !confirm(confirmation, &plan, "yes")? {
         return Ok(plan);
     }
+    let suspension = ends_proof.then(|| storage_key::suspend_proof(local_node));
+    let _suspension = suspension.transpose()?;
 
     if let Some(package) = &package {
         pmxcfs::write_shared(&local_node.root.path(LAST_UPGRADE), checksum(package))?;
         durability::sync_pmxcfs(local_node.root)?;
     }
 
+    local_node.record_begin()?;
     let encoded = package.map(|package| STANDARD.encode(package));
     let mut done = OperationReport::default();
     for peer in to_update {
@@ -307,6 +316,10 @@ fn install_and_verify(local_node: &LocalNode, file: &str) -> Result<()> {
     let install = packages::install(&local_node.root.path(file));
     local_node.restart_daemons_after(|| {
         runner.run(&install)?;
+        if is_release_without_key(&installed_version(local_node)) {
+            // That release would keep the option, also for a MooseFS that refuses it.
+            key_rounds::local::name_for_mounts(local_node.root, false)?;
+        }
         // Does the new program run at all?
         runner.run(&Command::new(PACKAGE_NAME).arg("status"))?;
         Ok(true)
