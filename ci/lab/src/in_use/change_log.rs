@@ -9,6 +9,8 @@ use std::os::unix::fs::MetadataExt;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use cias_storage::moosefs::key_file::KeyFile;
+use cias_storage::moosefs::proof;
 use cias_storage::moosefs::protocol::MASTER_CLIENT_PORT;
 use md5::{Digest, Md5};
 
@@ -45,7 +47,11 @@ pub(super) fn fill(rack: &Rack, master: usize, writes: u64) -> Result<()> {
     ))?;
     let password = server.run("sed -n 's/^mfspassword=//p' /etc/mfs/mfsmount.cfg; true")?;
     let address = (rack.vip(), MASTER_CLIENT_PORT);
-    let stream = rack.net.enter(|| Ok(TcpStream::connect(address)?))?;
+    let mut stream = rack.net.enter(|| Ok(TcpStream::connect(address)?))?;
+    stream.set_read_timeout(Some(wait::scaled(ANSWER_TIMEOUT)))?;
+    if let Some(key) = KeyFile::configured(&rack.root_of(master)?)?.and_then(|file| file.send) {
+        proof::prove(&mut stream, key)?;
+    }
     let mut session = MountSession::log_in(stream, &password)?;
 
     let start = Instant::now();
@@ -90,7 +96,6 @@ impl MountSession {
     /// The password is empty if the storage is open.
     fn log_in(stream: TcpStream, password: &str) -> Result<Self> {
         stream.set_nodelay(true)?;
-        stream.set_read_timeout(Some(wait::scaled(ANSWER_TIMEOUT)))?;
         let mut session = Self {
             link: BufReader::new(stream),
         };

@@ -6,6 +6,7 @@ use cias_platform::Platform;
 use storage_lab::Pace;
 use toml_edit::{Array, DocumentMut, value};
 
+use super::storage_key;
 use crate::context::Lab;
 use crate::harness::cluster::NODE_ADDRESSES;
 use crate::net::LabNetwork;
@@ -43,6 +44,7 @@ pub(crate) fn run(lab: &Lab) -> Result<()> {
     let net = LabNetwork::new()?;
     let mut rack = Rack::new(lab, &net, "closed-storage")?;
     rack.site["moosefs"] = toml_edit::table();
+    rack.site["moosefs"]["closed"] = value(false);
     rack.grow_to(2)?;
     rack.wait_until_joined(2)?;
     rack.slow_ha_manager_down()?;
@@ -54,6 +56,8 @@ pub(crate) fn run(lab: &Lab) -> Result<()> {
     let mut guide = Guide::open("close-the-storage")?;
     apply_closed_site(&rack, &mut guide)?;
     check_ports(&rack, &NODE_ADDRESSES[..2])?;
+    storage_key::wait_until_required(&rack)?;
+    storage_key::check_nobody_is_refused(&rack, HOST)?;
     rack.wait_for_guest_writes(HOST, GUEST)?;
 
     // The idle node mounts again by itself. The new one comes from media with the open site.
@@ -113,7 +117,7 @@ fn check_open(rack: &Rack) -> Result<()> {
     let server = &rack.servers[HOST];
     server.run("/mnt/mfs/cias/keepalived_to_master.sh --help")?;
     server.run("cp /bin/true /mnt/mfs/a/program && /mnt/mfs/a/program")?;
-    server.run_expecting("cias doctor --patient", 1, &["the storage is open"])?;
+    storage_key::check_nobody_is_served(rack, HOST)?;
     rack.note("strangers can mount the open storage");
     Ok(())
 }
@@ -168,7 +172,7 @@ fn check_password_needed(rack: &Rack) -> Result<()> {
     let server = &rack.servers[HOST];
     let mount = in_mount("client", NO_PASSWORD, "true");
     server.run_expecting(&mount, 1, &["assword is needed"])?;
-    let answer = server.run(REQUEST_EXPORTS)?;
+    let answer = server.run(&format!("ip netns exec client {REQUEST_EXPORTS}"))?;
     ensure!(answer == "refused", "the Master reveals its exports");
     // A stock MooseFS refuses only a file of more than 65,535 bytes.
     server.run("[ $(wc -c </etc/mfs/mfsexports.cfg) -gt 65535 ]")?;
@@ -214,7 +218,8 @@ fn check_no_scripts(rack: &Rack) -> Result<()> {
     Ok(())
 }
 
-/// The next Master is as strict, and the address of a removed node is a stranger's.
+/// The next Master is as strict. The address of a node that is off gets nothing without the key, and
+/// that of a removed node is a stranger's.
 fn lose_master(rack: &Rack) -> Result<()> {
     ensure!(rack.master_and_term()?.0 == 0, "the Master has changed");
     rack.servers[0].power_off()?;
@@ -223,7 +228,12 @@ fn lose_master(rack: &Rack) -> Result<()> {
     check_ports(rack, &NODE_ADDRESSES[1..3])?;
     check_password_needed(rack)?;
 
+    let key = storage_key::wait_until_required(rack)?;
+    storage_key::check_address_is_refused(rack, HOST, NODE_ADDRESSES[0])?;
+
     rack.wait_on(2, &format!("cias remove {} --yes", NODE_NAMES[0]))?;
+    storage_key::check_replaced(rack, HOST, &key)?;
+    rack.wait_for_guest_writes(HOST, GUEST)?;
     rack.servers[HOST].run(&format!(
         "ip -n stranger address flush dev lan && ip -n stranger address add {}/8 dev lan",
         NODE_ADDRESSES[0]
