@@ -13,7 +13,7 @@ pub(super) const SUITE: &str = "trixie";
 /// What the base system holds beside minimal Debian. The installer runs on it too.
 const BASE_PACKAGES: &str = "\
     apt debian-archive-keyring ca-certificates systemd systemd-sysv udev dbus login kmod procps psmisc cron logrotate tzdata \
-    util-linux-extra corosync ifupdown2 iproute2 iputils-ping bridge-utils ethtool iptables openssh-server openssl chrony postfix \
+    util-linux-extra corosync ifupdown2 iproute2 iputils-ping bridge-utils ethtool iptables nftables openssh-server openssl chrony postfix \
     rsync wget zstd nfs-common fuse3 lvm2 thin-provisioning-tools e2fsprogs dosfstools gdisk squashfs-tools \
     grub2-common grub-pc-bin grub-efi-amd64-bin grub-efi-amd64-signed shim-signed efibootmgr";
 

@@ -40,6 +40,7 @@ mod smart;
 mod space;
 pub mod storage;
 mod storage_access;
+mod storage_key;
 mod survival;
 pub(crate) mod unfinished;
 mod write;
@@ -135,6 +136,7 @@ pub(crate) static PROBES: &[Probe] = &[
     Probe::routine(damage::MISSING_CHUNKS_PROBLEM, 20, || Box::new(storage::check_chunks)).of_site().confirmed_after(20),
     Probe::routine(comparison::OWN_COMPARISON_PROBE, 10, stateful::<comparison::WithoutMaster>).compared(),
     Probe::routine("stranger", 300, || Box::new(host::check_address_conflicts)),
+    Probe::routine("guest-filter", 30, || Box::new(networks::check_guest_filter)),
     Probe::routine("host-name", 60, || Box::new(host::check_host_name)),
     Probe::routine("vlan", 60, || Box::new(lan::check_guest_vlans)),
     Probe::routine("mtu", 60, || Box::new(lan::check_mtu)),
@@ -163,11 +165,13 @@ pub(crate) static PROBES: &[Probe] = &[
     Probe::routine("cron", 30, || Box::new(configuration::check_backup_schedule)).with_quorum(),
     Probe::routine("lock", 300, || Box::new(configuration::check_stale_locks)).with_quorum(),
     Probe::routine("update", 60, || Box::new(unfinished::check_update)).of_site().with_quorum(),
+    Probe::routine("unfinished", 15, || Box::new(unfinished::check_commands)).with_quorum(),
     Probe::routine(scrub::SCRUB_PROBE, 10, || Box::new(scrub::check)).of_site().with_quorum().certain(),
     Probe::routine("drive-cache", 300, || Box::new(drive_cache::check_drive_cache)).with_quorum(),
     Probe::routine("set-aside", 300, || Box::new(unfinished::check_set_aside_disks)).with_quorum(),
     Probe::routine("hook", 60, || Box::new(hooks::check)).with_quorum(),
     Probe::on_request("setup", || Box::new(host::check_setup)),
+    Probe::on_request("system-ext3", || Box::new(disks::check_system_ext3)),
     Probe::on_request("moosefs-mount", || Box::new(storage::check_moosefs_mount)),
     Probe::on_request(MULTICAST_PROBE, || Box::new(host::check_multicast)),
 ];

@@ -10,6 +10,7 @@ use cias_host::parallel::parallel_map;
 use cias_host::runner::Command;
 use cias_host::system::System;
 use cias_platform::cluster::members::Members;
+use cias_setup::network::GUEST_FILTER_FAILURE;
 use cias_site::Network;
 use cias_site::networks::{DEFAULT_MTU, ExtraNetwork, Traffic};
 use cias_status_page::promises::Problem;
@@ -17,6 +18,13 @@ use cias_status_page::promises::Problem;
 use super::{Outcome, ProbedNode, warning};
 
 const MAX_PARALLEL_PINGS: usize = 16;
+
+#[expect(clippy::unnecessary_wraps, reason = "the signature of every probe")]
+pub(super) fn check_guest_filter(system: &System, _: &ProbedNode) -> Result<Outcome> {
+    let failure = system.root.read_trimmed(GUEST_FILTER_FAILURE);
+    let problem = failure.map(|it| warning("guest-filter", cias_host::text::line(&it)));
+    Ok(Some(Vec::from_iter(problem)))
+}
 
 pub(super) fn check(system: &System, node: &ProbedNode) -> Result<Outcome> {
     if node.site.networks.is_empty() && !links::are_redundant(&system.root) {

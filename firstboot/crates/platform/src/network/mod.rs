@@ -1,7 +1,9 @@
 //! How a node's network is configured: the dialect of `/etc/network/interfaces`, the files that
 //! keep the NICs' names, and the commands that apply a change.
 
+pub mod address_filter;
 pub mod extra;
+pub mod guest_ports;
 mod ifupdown;
 mod ifupdown2;
 pub mod migration;

@@ -19,6 +19,8 @@ const PORTS: RangeInclusive<u16> = 9418..=9426;
 const ALL: [u16; 7] = [9419, 9420, 9421, 9422, 9423, 9424, 9425];
 const ALL_BUT_WEB_VIEW: [u16; 6] = [9419, 9420, 9421, 9422, 9423, 9424];
 
+const OPEN: &str = "[moosefs]\nclosed = false\n";
+
 const OWN: &str = "10.254.0.1";
 const VIP: &str = "10.254.0.254";
 const WAN: &str = "192.0.2.101";
@@ -92,7 +94,7 @@ fn on_client(test: impl FnOnce() + Send) {
 fn only_nodes_reach_the_storage_and_the_wan_address_offers_nothing() {
     cias_host::needs_root!();
     on_master(|system| {
-        let site = example_with("");
+        let site = example_with(OPEN);
         let address = NODE_BY_HAND.parse().unwrap();
         let member = ClusterPeer {
             name: "by-hand".to_owned(),
@@ -126,9 +128,9 @@ fn the_rules_follow_the_site_file_and_come_back_after_a_flush() {
     on_master(|system| {
         let foreign = "-A INPUT -p udp -m udp --dport 7 -j DROP";
         shell(&format!("iptables {foreign}"));
-        firewall::apply(system, &example_with("")).unwrap();
+        firewall::apply(system, &example_with(OPEN)).unwrap();
         let site = example_with(
-            "[moosefs]\nnetworks = [\"10.254.0.0/16\", \"10.0.1.0/24\"]\nwan_web_view = true\n",
+            "[moosefs]\nclosed = false\nnetworks = [\"10.254.0.0/16\", \"10.0.1.0/24\"]\nwan_web_view = true\n",
         );
 
         for change in ["true", "iptables -F cias-access", "iptables -D INPUT 1"] {
@@ -194,7 +196,7 @@ fn a_lan_that_may_mount_as_a_whole_does_not_get_the_web_view() {
     cias_host::needs_root!();
     on_master(|system| {
         let site = example_with(&format!(
-            "[moosefs]\nnetworks = ['10.0.0.0/8']\n[status_page]\nadmin_networks = ['{ADMIN}']\n"
+            "{OPEN}networks = ['10.0.0.0/8']\n[status_page]\nadmin_networks = ['{ADMIN}']\n"
         ));
         firewall::apply(system, &site).unwrap();
         on_client(|| {
@@ -239,7 +241,7 @@ fn closed_storage_admits_only_nodes_and_named_clients_until_it_is_opened() {
             firewall::apply(system, &site).unwrap();
         }
 
-        firewall::apply(system, &example_with("")).unwrap();
+        firewall::apply(system, &example_with(OPEN)).unwrap();
         assert!(!shell("iptables -S").contains("-A cias-forward"));
         on_client(|| assert_eq!(closed_ports(NODE, VIP), [0; 0]));
     });

@@ -1,5 +1,5 @@
 //! The network settings that a node keeps up while it runs: the firewall in front of the storage,
-//! and what makes the node independent of the gateway VM.
+//! the filter on guests' ports, and what makes the node independent of the gateway VM.
 //!
 //! `cias run` applies them before the storage starts. The agent repeats that, which covers an
 //! upgrade, a new member and an `iptables -F`.
@@ -8,6 +8,9 @@ mod admitted_nodes;
 mod firewall;
 #[cfg(test)]
 mod firewall_tests;
+mod guest_filter;
+#[cfg(test)]
+mod guest_filter_tests;
 pub(crate) mod mtu;
 mod resolver;
 mod sshd;
@@ -26,10 +29,12 @@ use cias_site::{Site, installed};
 use cias_state::runtime;
 use cias_state::step::{Step, StepFinding};
 
+pub use self::guest_filter::{GUEST_FILTER_FAILURE, GuestFilterFacts, find_node_guests};
+
 /// How often the agent checks the settings.
 pub const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
-/// How often the agent looks for a node that has joined or left a cluster with closed storage.
+/// How often the agent looks for a node that has joined or left, and for new ports of guests.
 pub const ADMISSION_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Keeps the agent and `cias run` from applying a setting at the same time.
@@ -42,11 +47,16 @@ struct NetworkSetting {
     apply: fn(&System, &Site) -> Result<()>,
 }
 
-const SETTINGS: [NetworkSetting; 4] = [
+const SETTINGS: [NetworkSetting; 5] = [
     NetworkSetting {
         action: "close the ports 9419 to 9425 to strangers",
         is_due: firewall::is_due,
         apply: firewall::apply,
+    },
+    NetworkSetting {
+        action: guest_filter::ACTION,
+        is_due: guest_filter::is_due,
+        apply: guest_filter::apply,
     },
     NetworkSetting {
         action: "set `UseDNS no` in /etc/ssh/sshd_config",
@@ -112,6 +122,16 @@ impl NetworkSettingsStep {
         Ok(())
     }
 
+    /// Nothing else would show that guests' ports are open: they work as well without the filter.
+    fn publish_filter_failure(&self, root: &Sysroot) -> Result<()> {
+        let file = root.path(GUEST_FILTER_FAILURE);
+        let failures = self.failures.borrow();
+        match failures.iter().find(|it| it.0 == guest_filter::ACTION) {
+            Some((_, warning)) => files::write_if_changed(&file, warning, 0o644).map(drop),
+            None => files::remove(&file),
+        }
+    }
+
     fn warnings(&self) -> Vec<String> {
         self.failures
             .borrow()
@@ -175,6 +195,7 @@ pub fn apply_due_settings(root: &Sysroot) -> Result<()> {
     if !step.due_settings(&system)?.is_empty() {
         step.apply(&system)?;
     }
+    step.publish_filter_failure(root)?;
     let warnings = step.warnings();
     if !warnings.is_empty() {
         bail!("{}", warnings.join("; "));
@@ -187,6 +208,18 @@ pub fn apply_due_settings(root: &Sysroot) -> Result<()> {
 pub fn admit_current_nodes(root: &Sysroot, known: &mut BTreeSet<Ipv4Addr>) -> Result<()> {
     admitted_nodes::learn(root)?;
     let current = admitted_nodes::addresses(root);
+    if current == *known {
+        return Ok(());
+    }
+    *known = current;
+    apply_due_settings(root)
+}
+
+/// Updates the filter on guests' ports if its facts are no longer the `known` ones. After a failure
+/// the regular check tries again.
+pub fn follow_guest_ports(root: &Sysroot, known: &mut Option<GuestFilterFacts>) -> Result<()> {
+    let host = cias_platform::programs::quiet_runner();
+    let current = GuestFilterFacts::read(&System::new(root.clone(), &host))?;
     if current == *known {
         return Ok(());
     }
@@ -230,6 +263,27 @@ mod tests {
                     .contains("UseDNS no")
             );
         }
+    }
+
+    #[test]
+    fn a_guest_that_cannot_be_filtered_is_published_until_it_can() {
+        let tree = Tree::from_text(&format!(
+            "{} = []\n/run/cias/\n/sys/class/net/tap101i0/brport/\n",
+            guest_filter::KNOWN_NODE_GUESTS
+        ));
+        let root = tree.root();
+        let link = root.path("/sys/class/net/tap101i0/brport/bridge");
+        std::os::unix::fs::symlink("../../vmbr0", link).unwrap();
+        let failure_with = |fake: Fake| {
+            let step = NetworkSettingsStep::new(&example_site());
+            step.apply(&fake.on(tree.root())).unwrap();
+            step.publish_filter_failure(&root).unwrap();
+            root.read_trimmed(GUEST_FILTER_FAILURE)
+        };
+
+        let failure = failure_with(Fake::default().fails("tc", 1, "no such action")).unwrap();
+        assert!(failure.contains("no such action"), "{failure}");
+        assert_eq!(failure_with(Fake::default()), None);
     }
 
     #[test]

@@ -55,6 +55,7 @@ const HARMLESS: &[&str] = &[
     "disk-driver",
     "drive-cache",
     "diskless",
+    "guest-filter",
     "noexec",
     "open-storage",
     "open-mount",

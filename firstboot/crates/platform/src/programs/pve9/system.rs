@@ -5,6 +5,14 @@ use cias_host::runner::table::ProgramSpec;
 /// Sorted by name.
 pub(super) const ROWS: &[ProgramSpec] = &[
     ProgramSpec {
+        program: "bridge",
+        package: "iproute2",
+        version: "6.15.0",
+        options: &["vlan", "-compressvlans", "-json"],
+        values: &[],
+        source: "bridge(8)",
+    },
+    ProgramSpec {
         program: "hwclock",
         package: "util-linux-extra",
         version: "2.41",
@@ -49,6 +57,14 @@ pub(super) const ROWS: &[ProgramSpec] = &[
         ],
         values: &[("--output", &["short-iso"])],
         source: "journalctl(1)",
+    },
+    ProgramSpec {
+        program: "nft",
+        package: "nftables",
+        version: "1.1.3",
+        options: &["-f"],
+        values: &[],
+        source: "facts-pve-9.md 6.3; nft(8)",
     },
     ProgramSpec {
         program: "systemctl",
