@@ -1,6 +1,6 @@
 //! Decides whether corosync may be restarted automatically, after it has ended, has an outdated
 //! configuration or stays split. On Proxmox VE 3.2 that means cman, which runs it. The same rules
-//! hold for a pmxcfs that has died.
+//! hold for a pmxcfs that has died or is stuck.
 //!
 //! When corosync returns, pmxcfs compares its database with the cluster's and drops all changes of
 //! one side. So nothing restarts corosync by itself before the doctor has seen that the nodes have
@@ -18,7 +18,7 @@ use cias_host::outcome::ErrorClass;
 use cias_host::system::{Sysroot, System};
 use cias_operations::common::node_lock::OPERATION_LOCK_FILE;
 use cias_platform::cluster::daemon::{self, KEEP_STOPPED_MARKER};
-use cias_platform::cluster::{self, conf, liveness, pmxcfs_crash};
+use cias_platform::cluster::{self, conf, liveness, pmxcfs_crash, stack};
 use cias_platform::pmxcfs;
 use cias_site::Site;
 use cias_state::{agent, journal, pause};
@@ -39,36 +39,46 @@ const CONFLICTING_LOCKS: [(&str, &str); 3] = [
     (JOIN_LOCK_FILE, "the join of another node"),
 ];
 
-/// A daemon without which `/etc/pve` does not work.
+/// A fault of a daemon without which `/etc/pve` does not work.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum StackDaemon {
-    Corosync,
-    Pmxcfs,
+pub(crate) enum StackFault {
+    CorosyncEnded,
+    PmxcfsEnded,
+    PmxcfsStuck,
 }
 
-impl StackDaemon {
-    pub(crate) fn name(self, root: &Sysroot) -> &'static str {
+impl StackFault {
+    pub(crate) fn daemon(self, root: &Sysroot) -> &'static str {
         match self {
-            Self::Corosync => cluster::of(root).daemon(),
-            Self::Pmxcfs => "pmxcfs",
+            Self::CorosyncEnded => cluster::of(root).daemon(),
+            Self::PmxcfsEnded | Self::PmxcfsStuck => "pmxcfs",
+        }
+    }
+
+    /// What the daemon has done, as in "pmxcfs has ended".
+    pub(crate) fn symptom(self) -> &'static str {
+        match self {
+            Self::CorosyncEnded | Self::PmxcfsEnded => "ended",
+            Self::PmxcfsStuck => "stopped taking writes",
         }
     }
 }
 
-/// Starts a daemon that has ended, unless that is unsafe or other work is under way.
-pub(crate) fn restart(system: &System, site: &Site, ended: StackDaemon) -> Result<()> {
-    let name = ended.name(&system.root);
-    let _locks = prepare_restart(system, site, ended)
-        .with_context(|| format!("{name} has ended, and is not started again"))?;
-    match ended {
-        StackDaemon::Corosync => daemon::start_and_wait(system),
-        StackDaemon::Pmxcfs => pmxcfs_crash::restart(system),
+/// Restarts the daemon that has the `fault`, unless that is unsafe or other work is under way.
+pub(crate) fn restart(system: &System, site: &Site, fault: StackFault) -> Result<()> {
+    let name = fault.daemon(&system.root);
+    let _locks = prepare_restart(system, site, fault)
+        .with_context(|| format!("{name} has {}, and is not started again", fault.symptom()))?;
+    match fault {
+        StackFault::CorosyncEnded => daemon::start_and_wait(system),
+        StackFault::PmxcfsEnded => pmxcfs_crash::restart(system),
+        StackFault::PmxcfsStuck => stack::restart_pmxcfs(system),
     }
 }
 
 /// Asks all nodes, and returns the locks for the restart. Fails with the reason if the restart must
 /// be left to the administrator.
-fn prepare_restart(system: &System, site: &Site, ended: StackDaemon) -> Result<Vec<Flock<File>>> {
+fn prepare_restart(system: &System, site: &Site, fault: StackFault) -> Result<Vec<Flock<File>>> {
     let root = &system.root;
     check_not_stopped_on_purpose(system, site)?;
 
@@ -76,9 +86,10 @@ fn prepare_restart(system: &System, site: &Site, ended: StackDaemon) -> Result<V
     // administrator types should not find the locks taken.
     let findings = doctor::examine(root, site)?;
     let me = journal::read_identity(root)?.name;
-    let obstacle = match ended {
-        StackDaemon::Corosync => compare::obstacle_to_corosync_start(&findings, &me),
-        StackDaemon::Pmxcfs => compare::obstacle_to_pmxcfs_start(&findings, &me),
+    let obstacle = match fault {
+        StackFault::CorosyncEnded => compare::obstacle_to_corosync_start(&findings, &me),
+        StackFault::PmxcfsEnded => compare::obstacle_to_pmxcfs_start(&findings, &me),
+        StackFault::PmxcfsStuck => compare::obstacle_to_pmxcfs_restart(&findings, &me),
     };
     if let Some(obstacle) = obstacle {
         return Err(
@@ -227,9 +238,13 @@ mod tests {
             let tree = quorate_member();
             let fake = Fake::default();
             put(&tree.root().path(marker), "a");
-            for ended in [StackDaemon::Corosync, StackDaemon::Pmxcfs] {
+            for fault in [
+                StackFault::CorosyncEnded,
+                StackFault::PmxcfsEnded,
+                StackFault::PmxcfsStuck,
+            ] {
                 assert_fails(
-                    restart(&fake.on(tree.root()), &example_site(), ended),
+                    restart(&fake.on(tree.root()), &example_site(), fault),
                     ErrorClass::TryLater,
                     wanted,
                 );

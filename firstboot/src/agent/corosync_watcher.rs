@@ -1,5 +1,5 @@
 //! Restarts a corosync that has ended, without which `/etc/pve` takes no writes, and a pmxcfs that
-//! has died. Of these, Proxmox VE itself restarts only pmxcfs, and only on 9.
+//! has died or is stuck. Proxmox VE itself restarts only a pmxcfs that has died, and only on 9.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use cias_platform::init;
 use cias_site::installed;
 use cias_state::repeated_error::RepeatedError;
 
-use super::corosync_restart::{self, StackDaemon};
+use super::corosync_restart::{self, StackFault};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -22,47 +22,51 @@ const PAUSE_AFTER_ATTEMPT: Duration = Duration::from_secs(20);
 
 /// Starts the threads, which end with the process.
 pub(crate) fn start(root: &Sysroot) {
-    spawn_watcher(root, StackDaemon::Corosync, has_corosync_died);
+    spawn_watcher(root, StackFault::CorosyncEnded, has_corosync_died);
     let mut errors = RepeatedError::default();
-    spawn_watcher(root, StackDaemon::Pmxcfs, move |system| {
+    spawn_watcher(root, StackFault::PmxcfsEnded, move |system| {
         errors.observe(&pmxcfs_crash::record_mode(&system.root));
         pmxcfs_crash::has_died(&system.root)
+    });
+    spawn_watcher(root, StackFault::PmxcfsStuck, |system| {
+        pmxcfs_crash::is_stuck(&system.root)
     });
 }
 
 fn spawn_watcher(
     root: &Sysroot,
-    watched: StackDaemon,
-    has_died: impl FnMut(&System) -> bool + Send + 'static,
+    fault: StackFault,
+    is_present: impl FnMut(&System) -> bool + Send + 'static,
 ) {
     let root = root.clone();
     std::thread::spawn(move || {
         let runner = cias_platform::programs::runner();
-        watch(&System::new(root, &runner), watched, has_died);
+        watch(&System::new(root, &runner), fault, is_present);
     });
 }
 
-fn watch(system: &System, watched: StackDaemon, mut has_died: impl FnMut(&System) -> bool) {
-    let name = watched.name(&system.root);
-    let mut was_dead = false;
+fn watch(system: &System, fault: StackFault, mut is_present: impl FnMut(&System) -> bool) {
+    let name = fault.daemon(&system.root);
+    let symptom = fault.symptom();
+    let mut was_faulty = false;
     let mut errors = RepeatedError::default();
     loop {
         std::thread::sleep(CHECK_INTERVAL);
         // A node that is still joining starts and stops the daemons itself.
-        let is_dead = last_cluster::read(&system.root).is_some() && has_died(system);
-        if !is_dead {
-            was_dead = false;
+        let is_faulty = last_cluster::read(&system.root).is_some() && is_present(system);
+        if !is_faulty {
+            was_faulty = false;
             errors = RepeatedError::default();
             continue;
         }
         // Wait for a second check: this one may have fallen into somebody's restart.
-        if !was_dead {
-            log::debug!("{name} has ended, and is restarted if the next check finds that, too");
-            was_dead = true;
+        if !was_faulty {
+            log::debug!("{name} has {symptom}, and is restarted if the next check finds that, too");
+            was_faulty = true;
             continue;
         }
 
-        errors.observe(&restart_and_notify(system, watched));
+        errors.observe(&restart_and_notify(system, fault));
         std::thread::sleep(PAUSE_AFTER_ATTEMPT);
     }
 }
@@ -81,24 +85,24 @@ fn has_corosync_died(system: &System) -> bool {
     matches!(was_stopped, Ok(false))
 }
 
-fn restart_and_notify(system: &System, ended: StackDaemon) -> Result<()> {
+fn restart_and_notify(system: &System, fault: StackFault) -> Result<()> {
     let root = &system.root;
     // Loaded for each attempt, because this thread starts before the agent has a valid site file.
     let site = installed::load(root)?;
-    corosync_restart::restart(system, &site, ended)?;
+    corosync_restart::restart(system, &site, fault)?;
 
-    let name = ended.name(root);
-    let subject = format!("{name} had ended, and was started again");
+    let name = fault.daemon(root);
+    let subject = format!("{name} had {}, and was started again", fault.symptom());
     log::info!("agent: {subject}");
 
-    let (service, log_file) = match ended {
-        StackDaemon::Corosync => (name, cluster::of(root).log_file()),
-        StackDaemon::Pmxcfs => (stack::PMXCFS_SERVICE, None),
+    let (service, log_file) = match fault {
+        StackFault::CorosyncEnded => (name, cluster::of(root).log_file()),
+        StackFault::PmxcfsEnded | StackFault::PmxcfsStuck => (stack::PMXCFS_SERVICE, None),
     };
     let system_log = init::log_advice(root, service);
     let advice = match log_file {
-        Some(own_log) => format!("{own_log} and {system_log} on that node show why it ended"),
-        None => format!("{system_log} on that node shows why it ended"),
+        Some(own_log) => format!("{own_log} and {system_log} on that node show why"),
+        None => format!("{system_log} on that node shows why"),
     };
     let details = [format!(
         "to keep {name} stopped until the next boot: `touch {}`",

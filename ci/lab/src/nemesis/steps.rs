@@ -270,8 +270,8 @@ fn end_command(action: Action, rack: &Rack) -> Option<(usize, String)> {
             node,
             format!("kill -CONT $(cat /run/hung-{daemon:?}); rm -f /run/hung-{daemon:?}"),
         ),
-        // pmxcfs ends when it cannot write its database, and the operator who frees the disk starts
-        // it again.
+        // The agent restarts a pmxcfs that refuses writes. One that a boot could not start on the
+        // full disk is left to the operator.
         Action::FillDisk(node) => (
             node,
             format!(

@@ -105,7 +105,8 @@ fn render_members(group: &ReplicationGroup, state: &GroupState, me: &str) -> Str
 
     let mut nodes = Vec::new();
     for node in &conf.nodes {
-        let online = u8::from(node.id == state.view.me || state.online.contains(&node.id));
+        let is_heard = state.online.contains(&node.id) || state.departed.contains_key(&node.id);
+        let online = u8::from(node.id == state.view.me || is_heard);
         let current = state
             .view
             .members

@@ -35,7 +35,11 @@ impl ReplicationGroup {
             .as_ref()
             .ok_or_else(|| io::Error::other("standalone"))?;
         let from = self.lock().view.me;
-        wire::call(to, secret, &Envelope { from, body }, timeout)
+        let reply = wire::call(to, secret, &Envelope { from, body }, timeout);
+        if matches!(reply, Ok(GroupReply::Left)) {
+            self.lock().remove_member(to);
+        }
+        reply
     }
 
     /// Makes a change as the leader. Returns its errno, 0 on success, or `None` if it must be
@@ -90,9 +94,14 @@ impl ReplicationGroup {
             let mut state = self.lock();
             // A change only counts once all current members have made it.
             if all_confirmed && state.view == view && !state.is_frozen {
-                let result = self.commit(&mut state, trial);
+                // The others have the change, so only the leader's own writer sees its failure.
+                let failure = self.commit(&mut state, trial).err();
                 state.remember_change(id);
-                return Some(result.err().map_or(0, |errno| errno as i32));
+                return Some(
+                    failure
+                        .filter(|_| writer == view.me)
+                        .map_or(0, |it| it as i32),
+                );
             }
             drop(self.changed.wait_timeout(state, Duration::from_millis(100)));
         }
@@ -130,7 +139,7 @@ impl ReplicationGroup {
 
     /// Synchronises whenever that is needed; a follower asks its leader to do it.
     pub(super) fn keep_synchronised(&self) {
-        loop {
+        while !self.lock().has_failed {
             let (view, is_due) = {
                 let state = self.lock();
                 (
@@ -152,6 +161,7 @@ impl ReplicationGroup {
             }
             self.wait_for_change(pause);
         }
+        self.announce_departure();
     }
 
     /// Brings all members to the winning database. `None` if that must be retried.

@@ -61,6 +61,8 @@ pub enum GroupRequest {
     /// From the leader: these members have the same database now.
     #[serde(rename = "Settled")]
     Synchronised(BTreeSet<u32>),
+    /// To all: the sender cannot write its database, and takes no part until it is restarted.
+    Leave,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -79,4 +81,6 @@ pub enum GroupReply {
     Accepted,
     /// The sender is not a member, or may not make this request.
     Refused,
+    /// The receiver has left the group; see [`GroupRequest::Leave`].
+    Left,
 }

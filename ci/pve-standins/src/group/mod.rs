@@ -2,6 +2,7 @@
 //! it orders all changes, and a change is only answered once all present members have made it. When
 //! members meet, the database with the highest version replaces all others (docs/dev/facts.md 15).
 
+mod departure;
 mod lead;
 mod locks;
 mod message;
@@ -49,8 +50,12 @@ pub struct GroupConfig {
 /// What changes while the daemon runs.
 pub struct GroupState {
     pub tree: FileTree,
-    /// The members as cman sees them.
+    /// The members as cman sees them, except the `departed`.
     pub view: MembershipView,
+    /// The nodes whose pmxcfs still runs, but has left the group, each with its address.
+    pub departed: BTreeMap<u32, SocketAddr>,
+    /// A write to the database has failed. That lasts until the daemon is restarted.
+    has_failed: bool,
     /// Members whose pmxcfs has the same database.
     pub online: BTreeSet<u32>,
     /// Counts changes of the view and of `online`.
@@ -116,6 +121,8 @@ impl ReplicationGroup {
         let state = GroupState {
             tree,
             view: MembershipView::default(),
+            departed: BTreeMap::new(),
+            has_failed: false,
             online: BTreeSet::new(),
             generation: 0,
             addresses: BTreeMap::new(),
@@ -188,6 +195,9 @@ impl ReplicationGroup {
         if !self.lock().view.quorate {
             return Err(Errno::EACCES);
         }
+        if self.lock().has_failed {
+            return Err(Errno::EBUSY);
+        }
 
         let id = ChangeId {
             run: self.run_id,
@@ -197,6 +207,9 @@ impl ReplicationGroup {
         loop {
             let (view, settled, frozen) = {
                 let state = self.lock();
+                if state.has_failed {
+                    return Err(Errno::EIO);
+                }
                 (state.view.clone(), state.is_synchronised, state.is_frozen)
             };
             if !view.quorate {
@@ -252,8 +265,13 @@ impl ReplicationGroup {
 
     /// Writes the new tree to the journal, and then makes it the current one.
     fn commit(&self, state: &mut GroupState, tree: FileTree) -> Result<(), Errno> {
+        if state.has_failed {
+            return Err(Errno::EIO);
+        }
         if let Err(error) = store::append_to_journal(&self.config.database, &tree) {
             crate::log(&format!("{error:#}"));
+            state.has_failed = true;
+            self.changed.notify_all();
             return Err(Errno::EIO);
         }
         let platform = Platform::current();
@@ -288,7 +306,7 @@ impl ReplicationGroup {
         Ok(())
     }
 
-    fn update_view(&self, view: MembershipView) {
+    fn update_view(&self, mut view: MembershipView) {
         let mut state = self.lock();
         if view.me == 0 {
             state.is_frozen = state.view.me != 0;
@@ -299,6 +317,9 @@ impl ReplicationGroup {
             }
             return;
         }
+        state.departed.retain(|id, _| view.members.contains_key(id));
+        view.members
+            .retain(|id, _| !state.departed.contains_key(id));
         if state.view == view && !state.is_frozen {
             return;
         }
@@ -346,6 +367,10 @@ impl ReplicationGroup {
         loop {
             match reply.recv_timeout(Duration::from_millis(100)) {
                 Ok(Ok(GroupReply::Done(errno))) => return Some(errno),
+                Ok(Ok(GroupReply::Left)) => {
+                    self.lock().remove_member(address);
+                    return None;
+                }
                 Err(RecvTimeoutError::Timeout) if is_member() => {}
                 _ => return None,
             }

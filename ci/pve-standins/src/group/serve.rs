@@ -23,6 +23,10 @@ impl ReplicationGroup {
     fn handle_request(&self, envelope: Envelope) -> GroupReply {
         let Envelope { from, body } = envelope;
         let mut state = self.lock();
+        if state.has_failed {
+            return GroupReply::Left;
+        }
+        state.readmit_member(from);
         if state.is_frozen || !state.view.members.contains_key(&from) {
             return GroupReply::Refused;
         }
@@ -41,15 +45,24 @@ impl ReplicationGroup {
                 self.changed.notify_all();
                 GroupReply::Accepted
             }
+            GroupRequest::Leave => {
+                let address = state.view.members[&from];
+                state.remove_member(address);
+                self.changed.notify_all();
+                GroupReply::Accepted
+            }
             GroupRequest::GetRevision if from_leader => GroupReply::Revision(state.tree.revision()),
             GroupRequest::Fetch if from_leader => GroupReply::Snapshot(Box::new(state.snapshot())),
             GroupRequest::Replace(snapshot) if from_leader => self
                 .install_snapshot(&mut state, *snapshot)
-                .map_or(GroupReply::Retry, |()| GroupReply::Accepted),
+                .map_or(GroupReply::Left, |()| GroupReply::Accepted),
             GroupRequest::Apply(change) if from_leader => {
                 self.apply_as_follower(&mut state, &change)
             }
             GroupRequest::Synchronised(online) if from_leader => {
+                for member in &online {
+                    state.readmit_member(*member);
+                }
                 state.is_synchronised = true;
                 state.online = online;
                 state.generation += 1;
@@ -83,7 +96,7 @@ impl ReplicationGroup {
                 state.remember_change(change.id);
                 GroupReply::Accepted
             }
-            Err(_) => GroupReply::Retry,
+            Err(_) => GroupReply::Left,
         }
     }
 }

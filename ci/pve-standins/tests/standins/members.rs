@@ -6,7 +6,7 @@ use std::sync::Barrier;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use nix::libc::{EACCES, EEXIST, EPERM};
+use nix::libc::{EACCES, EBUSY, EEXIST, EPERM};
 
 use crate::support::{PmxcfsNode, cluster_conf, errno, needs_fuse, wait_until};
 
@@ -102,6 +102,41 @@ fn a_write_is_visible_on_all_nodes_at_once() {
         ),
         (&1.into(), &3.into())
     );
+}
+
+#[test]
+fn a_member_with_a_full_disk_leaves_the_group_until_it_is_restarted() {
+    needs_fuse!();
+    // The first node is the leader.
+    for full in [0, 1] {
+        let mut nodes = cluster(3);
+        fs::write(nodes[2].pve_path("file"), "before").unwrap();
+        let journal = nodes[full].path("lib/config.db-wal");
+        let saved = nodes[full].path("saved-journal");
+        fs::rename(&journal, &saved).unwrap();
+        std::os::unix::fs::symlink("/dev/full", &journal).unwrap();
+
+        fs::write(nodes[2].pve_path("file"), "while full").unwrap();
+        assert_eq!(nodes[1 - full].read("file"), "while full");
+
+        fs::rename(&saved, &journal).unwrap();
+        fs::write(nodes[1 - full].pve_path("file"), "with space").unwrap();
+        assert_eq!(nodes[full].read("file"), "before");
+        assert_eq!(nodes[full].json(".members")["cluster"]["quorate"], 1);
+        assert_eq!(
+            errno(fs::create_dir(nodes[full].pve_path("x"))),
+            Some(EBUSY)
+        );
+        assert!(nodes.iter().all(|node| online_count(node) == 3));
+
+        nodes[full].stop();
+        nodes[full].start(&[]);
+        wait_until("the restarted node to catch up", || {
+            nodes[full].read("file") == "with space"
+        });
+        fs::write(nodes[full].pve_path("file"), "restarted").unwrap();
+        assert!(nodes.iter().all(|node| node.read("file") == "restarted"));
+    }
 }
 
 #[test]

@@ -19,7 +19,10 @@ use super::site_file;
 use crate::probes::members;
 use crate::probes::quorum::PmxcfsState;
 
-pub use self::frozen::{doubt_about_history, obstacle_to_corosync_start, obstacle_to_pmxcfs_start};
+pub use self::frozen::{
+    doubt_about_history, obstacle_to_corosync_start, obstacle_to_pmxcfs_restart,
+    obstacle_to_pmxcfs_start,
+};
 pub use self::outdated_conf::{needs_corosync_restart, source_of_newer_conf};
 pub use self::split_rings::is_split_off;
 

@@ -21,7 +21,8 @@ use super::{CachedMetadataClient, Check, Outcome, ProbedNode, failed, warning};
 const FILE_SYSTEMS: [(&str, &str); 2] = [
     (
         "/",
-        "pmxcfs and the metalogger end, and this node cannot be the Master",
+        "its /etc/pve takes no writes, Proxmox's HA manager resets it if it has HA guests, \
+         its metalogger ends, and it cannot be the Master",
     ),
     (
         "/var/lib/vz",

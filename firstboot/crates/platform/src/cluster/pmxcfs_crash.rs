@@ -4,10 +4,11 @@
 //! crash. On Proxmox VE 9, systemd removes that file too, and does the restart itself.
 
 use anyhow::Result;
-use cias_host::files;
 use cias_host::system::{Sysroot, System};
+use cias_host::{files, mounts};
 
-use super::{processes, stack};
+use super::liveness::{self, NotLive};
+use super::{daemon, processes, stack};
 
 pub(super) const PID_FILE: &str = "/var/run/pve-cluster.pid";
 
@@ -38,6 +39,19 @@ pub fn record_mode(root: &Sysroot) -> Result<()> {
 /// Whether pmxcfs has died while it served the cluster. This does not touch `/etc/pve`.
 pub fn has_died(root: &Sysroot) -> bool {
     !root.exists(LOCAL_MODE_MARKER) && has_left_pid_file(root)
+}
+
+/// Whether pmxcfs refuses writes although corosync runs. After one failed write to its database, as
+/// on a full disk, it does that until it is restarted (docs/dev/facts-pve-9.md 6.2). On a read-only
+/// disk it would not start again, so that does not count.
+pub fn is_stuck(root: &Sysroot) -> bool {
+    let is_disk_read_only = || {
+        let mounts = mounts::all(root);
+        mounts.iter().any(|it| it.point == "/" && it.is_read_only)
+    };
+    matches!(liveness::poll(root), Err(NotLive::Frozen(_)))
+        && !daemon::has_exited(root)
+        && !is_disk_read_only()
 }
 
 fn has_left_pid_file(root: &Sysroot) -> bool {
@@ -88,6 +102,25 @@ mod tests {
             record_mode(&root).unwrap();
             assert_eq!(has_died(&root), wanted, "{command_line}");
         }
+    }
+
+    #[test]
+    fn a_pmxcfs_that_refuses_writes_is_stuck_if_corosync_runs_and_the_disk_is_writable() {
+        let tree = liveness::testing::quorate_member();
+        let root = tree.root();
+        let corosync = root.path("/proc/9/cmdline");
+        put(&corosync, "corosync\0");
+        assert!(!is_stuck(&root));
+
+        liveness::testing::freeze(&root);
+        assert!(is_stuck(&root));
+
+        put(&root.path("/proc/mounts"), "/dev/a / ext4 ro 0 0\n");
+        assert!(!is_stuck(&root));
+
+        put(&root.path("/proc/mounts"), "/dev/a / ext4 rw 0 0\n");
+        files::remove(&corosync).unwrap();
+        assert!(!is_stuck(&root));
     }
 
     #[test]

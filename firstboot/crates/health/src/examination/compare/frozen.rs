@@ -106,6 +106,13 @@ pub fn obstacle_to_pmxcfs_start(findings: &[Problem], me: &str) -> Option<String
     })
 }
 
+/// The same for a pmxcfs that runs, but refuses all writes.
+pub fn obstacle_to_pmxcfs_restart(findings: &[Problem], me: &str) -> Option<String> {
+    obstacle_to_start(findings, me, |own| {
+        own.kind == FindingKind::PmxcfsBehind && own.fix == Some(Fix::Restart)
+    })
+}
+
 /// Why the nodes may not share one history of `/etc/pve`.
 pub fn doubt_about_history(findings: &[Problem], me: &str) -> Option<String> {
     let needs_rebuild = |finding: &Problem| finding.command.as_deref() == Some(REBUILD_COMMAND);
@@ -257,6 +264,21 @@ mod tests {
                     .contains(wanted.unwrap_or_default()),
                 "{nodes}"
             );
+        }
+    }
+
+    #[test]
+    fn a_pmxcfs_that_refuses_writes_is_restarted_once_its_disk_has_space() {
+        for (nodes, is_restarted) in [
+            ("unconnected frozen, quorate, quorate", true),
+            ("unconnected frozen", true),
+            ("unconnected frozen full, quorate, quorate", false),
+            ("unconnected frozen, quorate, heard", false),
+            ("unconnected frozen, quorate apart, alone apart", false),
+            ("unconnected hangs, quorate, quorate", false),
+        ] {
+            let obstacle = obstacle_to_pmxcfs_restart(&findings_for(nodes), "a");
+            assert_eq!(obstacle.is_none(), is_restarted, "{nodes}: {obstacle:?}");
         }
     }
 
