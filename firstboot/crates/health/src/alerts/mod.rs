@@ -15,6 +15,8 @@ use cias_site::{Site, installed};
 use cias_state::journal;
 use cias_state::role::is_voting;
 
+pub use self::record::hand_alerts_to_master;
+
 /// Enough for a sendmail and a webhook that both hang.
 const REQUEST_TIMEOUT: Duration = Duration::from_mins(1);
 

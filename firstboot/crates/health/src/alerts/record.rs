@@ -11,10 +11,10 @@ use cias_host::{files, wait};
 use cias_platform::cluster::liveness;
 use cias_platform::pmxcfs;
 use cias_platform::pmxcfs::cias::{MAILED_SITE_PROBLEMS, MORE_SITE_PROBLEMS};
-use cias_status_page::promises::Problem;
+use cias_status_page::promises::{Problem, PromiseState};
 use serde::{Deserialize, Serialize};
 
-use crate::probes::Scope;
+use crate::probes::{Scope, backups};
 
 const MAILED_NODE_PROBLEMS: &str = "/var/lib/cias/mailed-problems.json";
 
@@ -41,6 +41,27 @@ pub(crate) struct MailedProblem {
 
 /// By the problem's id.
 pub(crate) type MailedProblems = BTreeMap<String, MailedProblem>;
+
+/// Moves the backup warnings of a `node` that leaves the cluster into the site's record. Its guests
+/// outlive it, so the Master must report when they have their backups.
+pub fn hand_alerts_to_master(root: &Sysroot, node: &str) -> Result<()> {
+    let ids = backups::alerts_sent_by(root, node)?;
+    if ids.is_empty() {
+        return Ok(());
+    }
+
+    let files = RecordFiles::default();
+    let mut mailed = files.read(root, Scope::Site)?;
+    for id in ids {
+        let message = format!("a guest of {node} has missed its backup");
+        let entry = MailedProblem {
+            probe: "backups".to_owned(),
+            problem: Problem::new(PromiseState::Warning, &id, message).reported_by(node),
+        };
+        mailed.insert(id, entry);
+    }
+    files.write(root, Scope::Site, mailed)
+}
 
 /// The lock is held during an access, so a file system that hangs costs only one thread.
 #[derive(Default)]
