@@ -47,6 +47,7 @@ fn stop_steps(reason: StopReason) -> &'static [StopStep] {
         StopReason::Removed => &[stop_cluster_services],
         StopReason::Shutdown => &[
             shutdown::set_ceph_noout,
+            shutdown::unmount_cephfs,
             succession::hand_over,
             moosefs::shutdown::stop_storage,
             shutdown::give_vote_back,

@@ -41,6 +41,15 @@ pub(crate) fn set_ceph_noout(system: &System) -> Result<()> {
     noout::set(system, &nodes)
 }
 
+/// In a shutdown of the whole site, unmounts `CephFS` while Ceph still has its quorum. systemd would
+/// do that later, and then wait for daemons that are off.
+pub(crate) fn unmount_cephfs(system: &System) -> Result<()> {
+    if !is_site_shutdown(system) {
+        return Ok(());
+    }
+    ceph::cephfs::unmount_all(system)
+}
+
 /// Waits until this node is removed from the voter set, so that the others keep their majority
 /// while it is off. The election daemon asks for that as soon as the node's services have stopped.
 ///

@@ -1,11 +1,12 @@
 //! `CephFS` and its metadata servers.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use anyhow::Result;
-use cias_host::files;
 use cias_host::runner::Command;
 use cias_host::system::{Sysroot, System};
+use cias_host::{files, mounts, outcome};
 use serde::Deserialize;
 
 use super::conf::CONF_LOCK;
@@ -16,6 +17,23 @@ use crate::pmxcfs;
 
 /// The placement groups of the pools for data and for metadata. `pveceph` derives the second number.
 const POOL_GROUPS: [&str; 2] = ["32", "8"];
+
+/// Unmounting writes out what is cached. A battery may be running out.
+const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Unmounts Proxmox VE's storages of the type `cephfs`. This does not touch `/etc/pve`.
+pub fn unmount_all(system: &System) -> Result<()> {
+    let mut results = Vec::new();
+    for mount in mounts::all(&system.root) {
+        let is_cephfs = ["ceph", "fuse.ceph-fuse"].contains(&mount.fs_type.as_str());
+        if is_cephfs && mount.point.starts_with("/mnt/pve/") {
+            let unmount = Command::new("umount").args(["--no-canonicalize", &mount.point]);
+            let result = system.runner.run(&unmount.timeout(UNMOUNT_TIMEOUT));
+            results.push(result.map(drop));
+        }
+    }
+    outcome::join_errors(results)
+}
 
 /// As `ceph fs dump` prints it.
 #[derive(Debug, Deserialize)]
@@ -176,7 +194,23 @@ pub fn add_storage(system: &System, name: &str) -> Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use cias_host::testing::Tree;
+
     use super::*;
+    use crate::programs::Pve9Fake;
+
+    #[test]
+    fn only_proxmoxs_cephfs_mounts_are_unmounted_and_a_busy_one_spares_no_other() {
+        let tree = Tree::from_text(
+            "/proc/mounts = a:/ /mnt/pve/cephfs ceph rw\\nceph-fuse /mnt/pve/b fuse.ceph-fuse rw\\n\
+             a:/ /srv/own ceph rw\\nnas:/ /mnt/pve/nas nfs rw\n",
+        );
+        let wanted = ["cephfs", "b"].map(|it| format!("umount --no-canonicalize /mnt/pve/{it}"));
+        let fake = Pve9Fake::default().fails(&wanted[0], 32, "target is busy");
+        let error = unmount_all(&fake.on(tree.root())).unwrap_err();
+        assert!(error.to_string().contains("busy"), "{error}");
+        assert_eq!(fake.lines(), wanted);
+    }
 
     #[test]
     fn a_metadata_servers_name_never_begins_with_a_digit() {
