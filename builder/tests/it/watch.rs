@@ -181,12 +181,12 @@ fn the_page_gets_its_token_and_only_a_terminal_shows_it() {
         })
         .unwrap();
 
-    let line = "watch site.toml --until-nodes 2 --timeout 1m";
-    let logged = workstation.run(line);
+    let arguments = "watch site.toml --until-nodes 2 --timeout 1m";
+    let logged = workstation.run(arguments);
     assert!(logged.status.success(), "{logged:?}");
     assert!(!format!("{logged:?}").contains(token.as_str()));
 
-    let typed = format!("{} {line}", env!("CARGO_BIN_EXE_cias-builder"));
+    let typed = format!("{} {arguments}", env!("CARGO_BIN_EXE_cias-builder"));
     let mut terminal = workstation.lan.command("script");
     terminal.args(["-qec", &typed, "/dev/null"]);
     let shown = terminal.current_dir(workstation.dir.path()).output();
