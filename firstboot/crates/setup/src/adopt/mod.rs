@@ -12,6 +12,7 @@ mod secrets;
 
 use std::io::Write;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 use cias_cluster::enrol::site_copy::GivenSiteFiles;
@@ -19,6 +20,7 @@ use cias_cluster::networks;
 use cias_host::outcome::ErrorClass;
 use cias_host::runner::Command;
 use cias_host::system::{Sysroot, System};
+use cias_host::wait::Wait;
 use cias_host::{files, interfaces};
 use cias_machine::data_disks::FormatRecord;
 use cias_machine::facts::ServerFacts;
@@ -74,7 +76,7 @@ pub fn setup(request: &SetupRequest) -> Result<()> {
         confirm_and_begin(&system, request, &state)?
     };
 
-    let result = continue_setup(&system, request.show_banner);
+    let result = repeat_while_locked_out(&system, || continue_setup(&system, request.show_banner));
     for sentence in secrets::remaining_secrets(root, &given) {
         log::info!("setup: {sentence}");
     }
@@ -126,6 +128,24 @@ fn confirm_and_begin(
     };
     record_setup(root, &loaded, &files_to_redact, request.priority, formats)?;
     Ok(given)
+}
+
+/// Each phase of the setup takes the journal's lock anew, and in between the agent may take it for a
+/// `cias run`. Then this waits for that run, and repeats `work`, which skips what is done.
+fn repeat_while_locked_out(system: &System, mut work: impl FnMut() -> Result<()>) -> Result<()> {
+    loop {
+        match work() {
+            Err(error)
+                if ErrorClass::of(&error) == ErrorClass::TryLater
+                    && format!("{error:#}").contains(journal::JOURNAL_LOCK_FILE) =>
+            {
+                let lock_file = system.root.path(journal::JOURNAL_LOCK_FILE);
+                Wait::new(system.runner, Duration::MAX)
+                    .for_lock(&lock_file, "`cias run` is at work on this node")?;
+            }
+            result => return result,
+        }
+    }
 }
 
 /// Carries out the setup that the journal records, as far as possible.
@@ -282,4 +302,26 @@ fn restart_network(system: &System, site: &Site) -> Result<()> {
         networks::bring_up(system, site)?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use cias_host::testing::Tree;
+    use cias_platform::programs::Fake;
+
+    use super::*;
+
+    #[test]
+    fn a_phase_that_finds_the_journal_locked_is_repeated_and_no_other() {
+        let tree = Tree::from_text("/var/lib/cias/\n");
+        let fake = Fake::default();
+        let mut agents_run = Some(Journal::open(&tree.root()).unwrap());
+        let result = repeat_while_locked_out(&fake.on(tree.root()), || {
+            let opened = Journal::open(&tree.root());
+            agents_run.take();
+            opened?;
+            Err(ErrorClass::TryLater.error("no Master yet"))
+        });
+        assert_eq!(result.unwrap_err().to_string(), "no Master yet");
+    }
 }

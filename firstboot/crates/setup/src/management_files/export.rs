@@ -97,8 +97,8 @@ pub(super) fn export(system: &System, site: &Site, is_master: MasterCheck) -> Re
     }
     if !wanted.has_shared_dir && is_moosefs_mounted(&system.root) {
         return Err(ErrorClass::TryLater.error(format!(
-            "{SHARED_INVENTORY_DIR} is not updated while a data disk is full or /etc/pve is down: \
-             `cias doctor` shows which"
+            "{SHARED_INVENTORY_DIR} is not updated while a data disk is full, /etc/pve is down or \
+             MooseFS does not answer: `cias doctor` shows which"
         )));
     }
     if !wanted.has_shared_dir {
@@ -153,24 +153,30 @@ fn copy_to_other_nodes(system: &System) -> Result<usize> {
     Ok(count)
 }
 
-/// The shared files that have no valid copy, as after the loss of two nodes.
-fn find_damaged_files(system: &System) -> Result<Vec<String>> {
+/// The shared files that have no valid copy, as after the loss of two nodes. `None` if the check
+/// times out: then none may be read, because reading a damaged one waits until a copy returns.
+fn find_damaged_files(system: &System) -> Result<Option<Vec<String>>> {
     let paths: Vec<String> = INVENTORY_FILES
         .iter()
         .map(|name| format!("{SHARED_INVENTORY_DIR}/{name}"))
         .filter(|path| system.root.exists(path))
         .collect();
     if paths.is_empty() {
-        return Ok(Vec::new());
+        return Ok(Some(Vec::new()));
     }
 
+    let began = system.runner.now();
     match file_health::count_missing(system, &paths, CHUNK_CHECK_TIMEOUT) {
-        Ok(counts) => Ok(counts.into_iter().map(|(path, _)| path).collect()),
+        Ok(counts) => Ok(Some(counts.into_iter().map(|(path, _)| path).collect())),
         Err(error) if ErrorClass::of(&error) == ErrorClass::Interrupted => Err(error),
-        // Reading the files can wait, but harms nothing.
+        Err(error) if system.runner.now() >= began + CHUNK_CHECK_TIMEOUT => {
+            log::debug!("{SHARED_INVENTORY_DIR} is skipped: {error:#}");
+            Ok(None)
+        }
+        // A site's own packages of MooseFS may lack the tool.
         Err(error) => {
             log::debug!("{SHARED_INVENTORY_DIR} is read without a check of its chunks: {error:#}");
-            Ok(Vec::new())
+            Ok(Some(Vec::new()))
         }
     }
 }
@@ -207,21 +213,21 @@ impl InventoryFiles {
         } else {
             guests::GUEST_LIST_HEADER.to_owned()
         };
-        let has_shared_dir = is_moosefs_mounted(root)
+        let takes_files = is_moosefs_mounted(root)
             && pmxcfs::is_mounted(root)
             && !is_diskless(root)
             && !may_writes_wait(root, &site);
-        let damaged = if has_shared_dir {
+        let damaged = if takes_files {
             find_damaged_files(system)?
         } else {
-            Vec::new()
+            None
         };
         Ok(Self {
             network_conf,
             guest_list,
-            has_shared_dir,
+            has_shared_dir: damaged.is_some(),
             wants_shared_links: !site.moosefs.is_closed(),
-            damaged,
+            damaged: damaged.unwrap_or_default(),
         })
     }
 

@@ -162,8 +162,8 @@ fn the_founder_writes_both_directories_and_a_node_copies_from_it() {
     let other = Arc::new(Mutex::new(Tree::from_text("")));
     let fake = fake_rsync(founder.clone(), &other);
     let system = fake.on(founder.clone());
-    // Four links and two files in each of two directories, and the cron job.
-    assert_eq!(apply_step(&cluster.1, MasterRole::Founder, &system), 13);
+    // Two files in each of two directories, four links in the local one, and the cron job.
+    assert_eq!(apply_step(&cluster.1, MasterRole::Founder, &system), 9);
     for directory in [LOCAL_INVENTORY_DIR, SHARED_INVENTORY_DIR] {
         assert!(
             founder
@@ -460,6 +460,16 @@ fn the_gateways_backup_is_scheduled_when_it_is_there_and_a_change_of_it_by_hand_
     assert!(!scheduled("{}").contains(" root vzdump 100 "));
 }
 
+/// Its `mfscheckfile` says nothing for a minute.
+static SLOW_MOOSEFS: std::sync::LazyLock<Fake> = std::sync::LazyLock::new(|| {
+    use cias_host::runner::Runner;
+    Fake::default().speaks(|_| {
+        SLOW_MOOSEFS
+            .sleep(std::time::Duration::from_mins(1))
+            .unwrap();
+    })
+});
+
 #[test]
 fn a_shared_file_without_a_copy_does_not_hold_up_a_boot_and_is_written_again() {
     let cluster = founding_master();
@@ -474,6 +484,9 @@ fn a_shared_file_without_a_copy_does_not_hold_up_a_boot_and_is_written_again() {
     let whole = root.read_text(path).unwrap();
 
     std::fs::write(root.path(path), "a step that reads this has work to do").unwrap();
+    let unchecked = step.check(&SLOW_MOOSEFS.on(root.clone()));
+    assert_eq!(unchecked.unwrap(), StepFinding::done());
+
     let fake = Fake::default().speaks(move |mut mfscheckfile| {
         writeln!(mfscheckfile, "{path}:\n no copies and EC parts :  1").unwrap();
         writeln!(mfscheckfile, "/mnt/mfs/cias/pve_master_vmid.conf:").unwrap();
