@@ -20,7 +20,7 @@ pub struct PromoteArgs {
 pub struct SwitchArgs {
     /// Name or address of the new Master; by default this node
     pub node: Option<String>,
-    /// Switch even if the node has priority 0, or a chunkserver is offline
+    /// Switch even if the node has priority 0 or is in maintenance, or a chunkserver is offline
     #[arg(long)]
     pub force: bool,
 }

@@ -66,14 +66,8 @@ fn has_better_node(view: &ElectorView, defect: NodeDefect) -> bool {
 
 /// The other voters that would take the role.
 fn willing_successors(view: &ElectorView) -> impl Iterator<Item = (MachineId, &PeerStatus)> {
-    view.reachable().filter(|(id, status)| {
-        *id != view.me
-            && view.is_voter(*id)
-            && status.priority > 0
-            && !status.is_leaving
-            && status.shutdown.is_none()
-            && status.obstacle.is_none()
-    })
+    view.reachable()
+        .filter(|(id, status)| *id != view.me && view.reason_not_to_succeed(*id, status).is_none())
 }
 
 /// The node to which a Master switches its role before it shuts down. That uses the priority of

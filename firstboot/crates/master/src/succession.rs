@@ -11,11 +11,12 @@ use cias_cluster::voting::view::ElectorView;
 use cias_election::master::state::ElectorPhase;
 use cias_election::master::wire::PeerStatus;
 use cias_guests::local::processes;
-use cias_host::system::System;
+use cias_host::system::{Sysroot, System};
 use cias_host::wait::Wait;
 use cias_site::installed;
 
 use crate::keepalived::step::ConfigureKeepalived;
+use crate::switch::wait_for_takeover;
 use crate::{fitness, rpc};
 
 /// How long a shutdown waits for a takeover. A battery may be running out.
@@ -31,7 +32,8 @@ pub(crate) fn hand_over(system: &System) -> Result<()> {
         && let Some((_, successor)) = fitness::successor_at_shutdown(&view)
     {
         let name = &successor.name;
-        match ask_to_take_over(system, successor) {
+        let keep_waiting = |waited| waited < SUCCESSION_TIMEOUT;
+        match ask_to_take_over(&system.root, successor, &keep_waiting) {
             Ok(()) => log::info!("{name} has taken the role, because this node shuts down"),
             Err(error) => log::info!("{name} has not taken the Master's role: {error:#}"),
         }
@@ -46,32 +48,39 @@ pub(crate) fn hand_over(system: &System) -> Result<()> {
     Ok(())
 }
 
-/// Releases up to 0.3.0 close the connection.
-fn ask_to_take_over(system: &System, successor: &PeerStatus) -> Result<()> {
-    let site = installed::load(&system.root)?;
+/// Has `successor` run [`take_role`].
+pub(crate) fn ask_to_take_over(
+    root: &Sysroot,
+    successor: &PeerStatus,
+    keep_waiting: &dyn Fn(Duration) -> bool,
+) -> Result<()> {
+    let site = installed::load(root)?;
     let address = successor.address.context("a witness has no keepalived")?;
-    let keep_waiting = |waited| waited < SUCCESSION_TIMEOUT;
-    rpc::Client::connect(address, &site.secrets.key, &keep_waiting)?.take_role()
+    rpc::Client::connect(address, &site.secrets.key, keep_waiting)?.take_role()
 }
 
 /// On the successor: preempts the Master, and returns once this node serves.
 pub(crate) fn take_role(system: &System, node: &VotingNode) -> Result<()> {
-    let outcome = || match ElectorView::read_fresh(&system.root) {
-        Some(view) if view.is_master => Ok(Some(true)),
-        Some(view) if view.status.shutdown.is_some() => Ok(Some(false)),
-        _ => Ok(None),
-    };
-    ensure!(outcome()? != Some(false), "the successor shuts down too");
-
-    let is_master = ConfigureKeepalived::new(&node.site, &node.identity)
-        .set_succeeding(system, true)
-        .and_then(|()| Wait::new(system.runner, SUCCESSION_TIMEOUT).until_some(outcome));
-
-    reset_priority(system, node)?;
+    let before = ElectorView::read_last(&system.root).context("no election daemon has run")?;
     ensure!(
-        is_master? == Some(true),
-        "the takeover is slow, or the successor shuts down too"
+        before.status.shutdown.is_none(),
+        "the successor shuts down too"
     );
+
+    let taken = ConfigureKeepalived::new(&node.site, &node.identity)
+        .set_succeeding(system, true)
+        .and_then(|()| wait_for_takeover(system, &before, node.id, &node.identity.name));
+    reset_priority(system, node)?;
+    taken
+}
+
+/// On the target of `cias switch`: takes the raised priority back unless it wins the role. The
+/// command does the same, but may be killed.
+pub(crate) fn watch_switch(system: &System, node: &VotingNode, before: &ElectorView) -> Result<()> {
+    if let Err(error) = wait_for_takeover(system, before, node.id, "this node") {
+        log::debug!("switch: {error:#}");
+        ConfigureKeepalived::new(&node.site, &node.identity).set_manual(system, false)?;
+    }
     Ok(())
 }
 

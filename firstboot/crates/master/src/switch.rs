@@ -4,12 +4,13 @@ use std::io::BufRead;
 use std::net::SocketAddrV4;
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, anyhow};
 use cias_cluster::networks::links;
 use cias_cluster::voting::failover_context::MASTER_LOG;
 use cias_cluster::voting::view::{ElectorView, PROMOTE_ALONE_REQUEST};
-use cias_cluster::{ledger_store, mismatch};
+use cias_cluster::{ledger_store, mismatch, peers};
 use cias_election::founder::MachineId;
+use cias_election::master::message::Term;
 use cias_election::master::state::ElectorPhase;
 use cias_election::master::wire::{CampaignObstacle, PeerStatus};
 use cias_host::files;
@@ -23,7 +24,8 @@ use cias_state::role::is_voting;
 use cias_state::shared_storage::SharedStorage;
 use cias_storage::moosefs::{self, detect};
 
-use crate::{role, rpc};
+use crate::keepalived::suspension;
+use crate::{role, rpc, succession};
 
 const TAKEOVER_TIMEOUT: Duration = Duration::from_mins(5);
 
@@ -91,7 +93,7 @@ pub fn switch(root: &Sysroot, node: Option<&str>, is_forced: bool) -> Result<Str
         reset_manual_priorities(&site, &view)?;
         log::info!("switch: {name} takes the addresses, and then the metadata");
         set_manual_priority(&site, target, true)?;
-        if let Err(error) = wait_for_takeover(system, id, name) {
+        if let Err(error) = wait_for_takeover(system, &view, id, name) {
             // A node that cannot take over must not keep taking the addresses from one that can.
             if let Err(reset_error) = set_manual_priority(&site, target, false) {
                 log::warn!("switch: {name} keeps its raised priority: {reset_error:#}");
@@ -120,6 +122,12 @@ pub(crate) fn refusal_of_switch(view: &ElectorView, id: MachineId) -> Option<Str
             "{name} has no vote, or shuts down: `cias status` there shows more"
         ));
     }
+    if suspension::differs_from_master(view, target.vrrp_checksum) {
+        return Some(format!(
+            "{name} has another VRRP password or router ID than the Master: finish the \
+             `cias rotate` or `cias site apply` that has changed it"
+        ));
+    }
     target
         .obstacle
         .map(|obstacle| format!("{name} cannot be the Master: {}", obstacle.explanation()))
@@ -127,10 +135,7 @@ pub(crate) fn refusal_of_switch(view: &ElectorView, id: MachineId) -> Option<Str
 
 /// Why this node may not make itself the only voter.
 pub(crate) fn refusal_of_promote(view: &ElectorView) -> Option<String> {
-    if let Some((_, leader)) = view
-        .leader()
-        .filter(|(_, leader)| leader.phase == ElectorPhase::Master)
-    {
+    if let Some(leader) = serving_master(view) {
         return Some(format!(
             "{} is the Master: `cias switch` moves the role",
             leader.name
@@ -187,10 +192,15 @@ fn objections_to_switch(
         ));
     }
 
-    if view
-        .leader()
-        .is_none_or(|(_, leader)| leader.phase != ElectorPhase::Master)
+    let members = peers::all_or_warn(&system.root);
+    if members
+        .iter()
+        .any(|peer| peer.name == target.name && peer.in_maintenance)
     {
+        objections.push(format!("{} is in maintenance", target.name));
+    }
+
+    if serving_master(view).is_none() {
         objections.push("no Master serves now that could hand over".to_owned());
         return Ok(objections);
     }
@@ -220,30 +230,89 @@ fn set_manual_priority(site: &Site, target: &PeerStatus, is_manual: bool) -> Res
         .with_context(|| format!("setting keepalived up on {}", target.name))
 }
 
-/// Waits for the end of the next takeover by the node `id`. Fails unless it succeeds.
-fn wait_for_takeover(system: &System, id: MachineId, name: &str) -> Result<()> {
-    let mut has_begun = false;
-    let has_succeeded = Wait::new(system.runner, TAKEOVER_TIMEOUT).until_some(|| {
-        let Some(view) = ElectorView::read_fresh(&system.root) else {
-            return Ok(None);
-        };
-        let phase = view
-            .reachable()
-            .find(|(other, _)| *other == id)
-            .map(|(_, status)| status.phase);
-        has_begun |= phase == Some(ElectorPhase::TakingOver);
+/// Follows the election until a node with the raised priority has the role, or will not get it.
+struct TakeoverWatch {
+    node: MachineId,
+    /// The term of the Master that is to hand over, or 0 if there was none.
+    former_term: Term,
+    has_begun: bool,
+}
 
-        Ok(match phase {
-            Some(ElectorPhase::Master) => Some(true),
-            Some(ElectorPhase::Voter) | None if has_begun => Some(false),
-            _ => None,
-        })
+impl TakeoverWatch {
+    fn new(node: MachineId, view: &ElectorView) -> Self {
+        Self {
+            node,
+            former_term: serving_master(view).map_or(0, |it| it.ballot.term),
+            has_begun: false,
+        }
+    }
+
+    /// `None` while the outcome is open. An error is the reason for a failure.
+    fn outcome(&mut self, view: &ElectorView) -> Option<Result<(), String>> {
+        let status = view.reachable().find(|(id, _)| *id == self.node);
+        let phase = status.map(|(_, status)| status.phase);
+        self.has_begun |= phase == Some(ElectorPhase::TakingOver);
+        match phase {
+            Some(ElectorPhase::Master) => return Some(Ok(())),
+            Some(ElectorPhase::Voter) | None if self.has_begun => {
+                return Some(Err(format!("{MASTER_LOG} there shows why")));
+            }
+            _ if status.is_some_and(|(_, it)| it.shutdown.is_some()) => {
+                return Some(Err("it shuts down".to_owned()));
+            }
+            _ => {}
+        }
+
+        // The raised priority still preempts a new Master that has an ordinary one.
+        let winner = serving_master(view).filter(|it| it.ballot.term > self.former_term)?;
+        let is_raised = |status: &PeerStatus| status.priority == MANUAL_SWITCH_PRIORITY;
+        let may_preempt = status.is_some_and(|(_, it)| is_raised(it)) && !is_raised(winner);
+        (!may_preempt).then(|| Err(format!("{} has taken the role meanwhile", winner.name)))
+    }
+}
+
+fn serving_master(view: &ElectorView) -> Option<&PeerStatus> {
+    let (_, leader) = view.leader()?;
+    (leader.phase == ElectorPhase::Master).then_some(leader)
+}
+
+/// Waits for the end of the next takeover by the node `id`, whose priority was raised after the
+/// view `before`. Fails unless it succeeds.
+pub(crate) fn wait_for_takeover(
+    system: &System,
+    before: &ElectorView,
+    id: MachineId,
+    name: &str,
+) -> Result<()> {
+    let mut watch = TakeoverWatch::new(id, before);
+    let outcome = Wait::new(system.runner, TAKEOVER_TIMEOUT).until_some(|| {
+        Ok(ElectorView::read_fresh(&system.root).and_then(|view| watch.outcome(&view)))
     })?;
+    outcome
+        .unwrap_or_else(|| Err(format!("{MASTER_LOG} there shows why")))
+        .map_err(|why| anyhow!("{name} has not become the Master: {why}"))
+}
 
-    ensure!(
-        has_succeeded == Some(true),
-        "{name} has not become the Master: {MASTER_LOG} there shows why"
-    );
+/// Moves the role to `successor` for an evacuation. That node raises and resets its own priority,
+/// so none stays raised if this process dies.
+pub fn hand_over(root: &Sysroot, successor: &str) -> Result<()> {
+    release(root)?;
+    let view = current_view(root)?;
+    let (id, target) = find_target(&view, Some(successor))?;
+    if let Some(why) = refusal_of_switch(&view, id) {
+        return Err(refused(&why));
+    }
+    let keep_waiting = |waited| {
+        waited < TAKEOVER_TIMEOUT
+            && ElectorView::read_last(root).is_some_and(|view| view.is_reachable(successor))
+    };
+
+    // A successor of release 0.5.0 gives up after 15 s, which large metadata exceed.
+    if let Err(error) = succession::ask_to_take_over(root, target, &keep_waiting) {
+        log::info!("{successor} has not taken the role yet: {error:#}");
+        switch(root, Some(successor), true)?;
+        release(root)?;
+    }
     Ok(())
 }
 
@@ -307,7 +376,7 @@ pub fn promote_alone(root: &Sysroot, mut input: impl BufRead) -> Result<String> 
             set_manual_priority(&site, &view.status, true)?;
         }
         files::write(&root.path(PROMOTE_ALONE_REQUEST), "", 0o644)?;
-        wait_for_takeover(system, view.me, "this node")?;
+        wait_for_takeover(system, &view, view.me, "this node")?;
         Ok("this node is the Master; each node that returns gets its vote back".to_owned())
     })
 }
@@ -318,5 +387,60 @@ fn view_if_promotable(root: &Sysroot) -> Result<ElectorView> {
     match refusal_of_promote(&view) {
         Some(why) => Err(refused(&why)),
         None => Ok(view),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use cias_cluster::testing::voting::single_voter_view;
+    use cias_election::master::participant::ElectionPeer;
+
+    use super::*;
+
+    /// The view of a voter with `own_priority`, whose Master `b` has `priority` in this `term`.
+    fn view(own_priority: u8, term: Term, priority: u8) -> ElectorView {
+        let mut view = single_voter_view(ElectorPhase::Voter);
+        view.status.priority = own_priority;
+        let mut status = PeerStatus {
+            name: "b".to_owned(),
+            phase: ElectorPhase::Master,
+            priority,
+            ..PeerStatus::default()
+        };
+        status.ballot.term = term;
+        let master = ElectionPeer {
+            status,
+            last_heard: view.written_at,
+            heartbeat: None,
+        };
+        view.peers.insert(MachineId([1; 16]), master);
+        view
+    }
+
+    #[test]
+    fn no_switch_goes_to_a_node_with_other_vrrp_settings_than_the_master() {
+        let mut view = view(50, 2, 50);
+        for peer in view.peers.values_mut() {
+            peer.status.vrrp_checksum = Some(1);
+        }
+        for (own, is_refused) in [(Some(1), false), (None, false), (Some(2), true)] {
+            view.status.vrrp_checksum = own;
+            assert_eq!(refusal_of_switch(&view, view.me).is_some(), is_refused);
+        }
+    }
+
+    #[test]
+    fn a_switch_has_lost_once_there_is_a_new_master_that_it_cannot_preempt() {
+        let lost = Some(Err("b has taken the role meanwhile".to_owned()));
+        for (now, wanted) in [
+            (view(50, 2, 254), None),
+            (view(254, 3, 50), None),
+            (view(254, 3, 254), lost.clone()),
+            (view(50, 3, 50), lost),
+            (single_voter_view(ElectorPhase::Master), Some(Ok(()))),
+        ] {
+            let mut watch = TakeoverWatch::new(now.me, &view(50, 2, 254));
+            assert_eq!(watch.outcome(&now), wanted);
+        }
     }
 }

@@ -135,6 +135,31 @@ impl ElectorView {
         leading.max_by_key(|(_, status)| status.ballot.term)
     }
 
+    /// Why the node `id`, which has this `status`, would not campaign if the role were vacant.
+    pub fn reason_not_to_succeed(
+        &self,
+        id: MachineId,
+        status: &PeerStatus,
+    ) -> Option<&'static str> {
+        if status.priority == 0 {
+            Some("it has the priority 0")
+        } else if status.shutdown.is_some() {
+            Some("it shuts down")
+        } else {
+            status.reason_not_to_lead(self.is_voter(id), false)
+        }
+    }
+
+    /// Why the node `id` would not restore the Master's services. With a defect of its disk it may win
+    /// the votes, but cannot store the metadata.
+    pub fn reason_not_to_take_over(&self, id: MachineId, status: &PeerStatus) -> Option<String> {
+        let disk_defect = status.defect.filter(|it| it.is_disk_defect());
+        match self.reason_not_to_succeed(id, status) {
+            Some(reason) => Some(reason.to_owned()),
+            None => disk_defect.map(|it| it.to_string()),
+        }
+    }
+
     pub fn is_reachable(&self, name: &str) -> bool {
         self.reachable().any(|(_, status)| status.name == name)
     }
@@ -233,6 +258,9 @@ pub struct FailoverReport {
     pub written_at: Duration,
     /// As in [`PeerStatus`].
     pub priority: u8,
+    /// As in [`PeerStatus`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub vrrp_checksum: Option<u16>,
     /// As in [`PeerStatus`].
     pub history: u64,
     /// As in [`PeerStatus`].

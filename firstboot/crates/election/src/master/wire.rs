@@ -91,6 +91,32 @@ pub struct PeerStatus {
     /// nor read this.
     #[serde(rename = "replicated", skip_serializing_if = "Option::is_none")]
     pub replicated_under: Option<u64>,
+    /// A checksum of the virtual router ID and the password in the node's `keepalived.conf`.
+    /// Releases up to 0.5.0 neither write nor read this.
+    #[serde(rename = "vrrp", skip_serializing_if = "Option::is_none")]
+    pub vrrp_checksum: Option<u16>,
+}
+
+impl PeerStatus {
+    /// Why the node cannot be the Master, however the others vote. Its election daemon acts on
+    /// this, and the other nodes predict a takeover by it.
+    pub fn reason_not_to_lead(&self, has_vote: bool, is_serving: bool) -> Option<&'static str> {
+        if self.is_leaving {
+            Some("its services were ended: `cias run` starts them again")
+        } else if !has_vote {
+            Some("it has no vote: a Master gives it one")
+        } else if is_serving {
+            None
+        } else if let Some(obstacle) = self.obstacle {
+            Some(obstacle.explanation())
+        } else if self.defect == Some(NodeDefect::Unavailable) {
+            Some(
+                "its keepalived or its failover manager does not run: `cias run` there starts keepalived",
+            )
+        } else {
+            None
+        }
+    }
 }
 
 /// What is shutting down.
@@ -422,6 +448,7 @@ mod tests {
             defect: Some(NodeDefect::DiskFull),
             reads_batches: true,
             replicated_under: Some(max),
+            vrrp_checksum: Some(u16::MAX),
             ..PeerStatus::default()
         };
         let voter_set = Some(VoterSet {

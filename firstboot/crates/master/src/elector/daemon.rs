@@ -388,20 +388,20 @@ impl<'n, E: DaemonEnvironment> ElectionDaemon<'n, E> {
             .as_ref()
             .is_some_and(|voter_set| voter_set.voters.contains(self.participant.me));
 
-        if self.report.is_leaving {
-            Some("its services were ended: `cias run` starts them again")
-        } else if !has_vote {
-            Some("it has no vote: a Master gives it one")
+        let is_serving = self.serving_term.is_some();
+        // keepalived waits for this very answer, so its own absence must not count here.
+        let status = PeerStatus {
+            defect: self
+                .is_failover_manager_dead()
+                .then_some(NodeDefect::Unavailable),
+            ..self.status()
+        };
+
+        if let Some(reason) = status.reason_not_to_lead(has_vote, is_serving) {
+            Some(reason)
         } else if self.report.steps_aside_for.is_some() {
             Some("it leaves the role to a healthier node: /var/log/cias/master.log shows why")
-        } else if self.serving_term.is_some() {
-            // A node that already serves needs no failover manager.
-            None
-        } else if let Some(obstacle) = self.participant.obstacle() {
-            Some(obstacle.explanation())
-        } else if self.is_failover_manager_dead() {
-            Some("its failover manager does not run: init starts it")
-        } else if self.environment.now() < self.keepalived_paused_until {
+        } else if !is_serving && self.environment.now() < self.keepalived_paused_until {
             Some("it has tried in vain, and lets another node try")
         } else {
             None
@@ -490,6 +490,7 @@ impl<'n, E: DaemonEnvironment> ElectionDaemon<'n, E> {
             name: self.identity.name.clone(),
             address: Some(self.identity.address),
             priority: self.report.priority,
+            vrrp_checksum: self.report.vrrp_checksum,
             history: self.report.history,
             has_chunks: self.report.has_chunks,
             defect,

@@ -23,6 +23,7 @@ use nix::unistd::{AccessFlags, Pid, access};
 use super::FailoverManager;
 use crate::fitness::HandoverPolicy;
 use crate::keepalived::service::{self, KeepalivedState};
+use crate::keepalived::suspension;
 
 /// How long the metadata server may leave probes unanswered before it is killed.
 const SERVER_HANG_TIMEOUT: Duration = Duration::from_mins(1);
@@ -157,12 +158,16 @@ fn assess(
     let etc_pve =
         (clock::since(probes.etc_pve_usable_at) > ETC_PVE_TIMEOUT).then_some(NodeDefect::NoEtcPve);
     let hang_within = |period| probes.hung_server(period).and(Some(NodeDefect::ServerHung));
+    // A keepalived that was stopped for the sake of another Master starts again without that one.
+    let yields = reported_steps_aside_for.is_some() || suspension::stands_by(root, view);
+    let starts_when_needed = yields && root.exists(suspension::RESTART_MARKER);
     let lacks_keepalived = view.status.priority > 0
-        && !matches!(service::keepalived_state(root), KeepalivedState::Running);
+        && service::keepalived_state(root) != KeepalivedState::Running
+        && !starts_when_needed;
     let defect = disk
+        .or(lacks_keepalived.then_some(NodeDefect::Unavailable))
         .or(etc_pve)
-        .or(hang_within(REPORT_HANG_FOR))
-        .or(lacks_keepalived.then_some(NodeDefect::Unavailable));
+        .or(hang_within(REPORT_HANG_FOR));
 
     // Only some defects are a reason to hand the role over. `cias rebuild` takes `/etc/pve` apart
     // on purpose.

@@ -98,6 +98,7 @@ fn refresh(manager: &FailoverManager, recent_versions: &mut RecentVersions) -> R
         report.history = report.history.max(history);
         report.position = report.position.max(settled_version);
         report.priority = priority;
+        report.vrrp_checksum = keepalived::conf::vrrp_checksum(&keepalived_conf);
         report.has_chunks = has_chunks;
         report.may_begin_voting = may_begin_voting;
         // Once set, this stays set: the command that has stopped the server briefly holds its lock

@@ -91,7 +91,16 @@ impl rpc::Handler for FailoverManager {
 
     fn set_manual_priority(&self, is_manual: bool) -> Result<()> {
         let keepalived = ConfigureKeepalived::new(&self.node.site, &self.node.identity);
-        self.with_log(|system| keepalived.set_manual(system, is_manual))
+        let before = ElectorView::read_last(&self.node.root);
+        let changed = self.with_log(|system| keepalived.set_manual(system, is_manual));
+        if is_manual && let Some(before) = before {
+            self.context.spawn(move |context| {
+                // `with_log` logs an error, and nobody waits for the result.
+                let _ = context
+                    .with_log(|system| succession::watch_switch(system, &context.node, &before));
+            });
+        }
+        changed
     }
 
     fn take_role(&self) -> Result<()> {

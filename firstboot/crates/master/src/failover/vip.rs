@@ -7,19 +7,17 @@ use anyhow::Result;
 use cias_cluster::address_conflict;
 use cias_cluster::voting::view::{CALM_TICK_INTERVAL, ElectorView};
 use cias_election::master::state::ElectorPhase;
-use cias_host::system::System;
+use cias_host::system::{Sysroot, System};
 use cias_host::{clock, files};
 use cias_site::NetworkConfig;
 
 use super::FailoverManager;
 use crate::keepalived::BRIDGE;
+use crate::keepalived::conf::KEEPALIVED_CONF;
 use crate::keepalived::service::{self, KeepalivedState};
 use crate::keepalived::step::SUCCESSION_MARKER;
+use crate::keepalived::suspension::{self, RESTART_MARKER};
 use crate::{keepalived_repair, succession};
-
-/// This file exists while the failover manager keeps keepalived stopped. A keepalived that the
-/// administrator has stopped is not started again.
-const KEEPALIVED_STOPPED_MARKER: &str = "/run/cias/keepalived-rests";
 
 /// How often the Master announces its addresses. Neighbours may have heard a former Master in
 /// between.
@@ -37,8 +35,8 @@ pub(super) fn run(manager: &FailoverManager) {
     let mut priority_raised_at = Duration::ZERO;
 
     manager.poll_election("keepalived", |view| {
-        let stop_reason = reason_to_stop_keepalived(view);
-        reconcile_keepalived(manager, stop_reason)?;
+        let stop_reason = reason_to_stop_keepalived(&manager.node.root, view);
+        reconcile_keepalived(manager, view, stop_reason)?;
 
         if clock::since(priority_raised_at) >= CALM_TICK_INTERVAL {
             priority_raised_at = clock::monotonic();
@@ -55,7 +53,7 @@ pub(super) fn run(manager: &FailoverManager) {
     });
 }
 
-fn reason_to_stop_keepalived(view: &ElectorView) -> Option<&str> {
+fn reason_to_stop_keepalived<'v>(root: &Sysroot, view: &'v ElectorView) -> Option<&'v str> {
     if !view.is_fresh() {
         Some("the election daemon does not answer")
     } else if view.is_keepalived_paused {
@@ -64,13 +62,19 @@ fn reason_to_stop_keepalived(view: &ElectorView) -> Option<&str> {
                 .as_deref()
                 .unwrap_or("the election daemon asks for it"),
         )
+    } else if suspension::stands_by(root, view) {
+        Some("the Master has another VRRP password or router ID")
     } else {
         None
     }
 }
 
 /// Stops keepalived if there is a `stop_reason`, and starts it again once there is none.
-fn reconcile_keepalived(manager: &FailoverManager, stop_reason: Option<&str>) -> Result<()> {
+fn reconcile_keepalived(
+    manager: &FailoverManager,
+    view: &ElectorView,
+    stop_reason: Option<&str>,
+) -> Result<()> {
     let root = &manager.node.root;
     let may_start = stop_reason.is_none() && root.exists(&format!("/sys/class/net/{BRIDGE}"));
 
@@ -82,12 +86,17 @@ fn reconcile_keepalived(manager: &FailoverManager, stop_reason: Option<&str>) ->
             manager.with_log(|system| stop_keepalived(system, reason))
         }
         (KeepalivedState::Stopped | KeepalivedState::Running, _)
-            if may_start && root.exists(KEEPALIVED_STOPPED_MARKER) =>
+            if may_start
+                && root.exists(RESTART_MARKER)
+                && !suspension::is_suspended(root, view) =>
         {
             manager.with_log(|system| {
-                log::debug!("keepalived: started again, because this node may hold the VIP");
-                service::start(system)?;
-                files::remove(&root.path(KEEPALIVED_STOPPED_MARKER))
+                // The node may have got the priority 0 meanwhile.
+                if root.exists(KEEPALIVED_CONF) {
+                    log::debug!("keepalived: started again, because this node may hold the VIP");
+                    service::start(system)?;
+                }
+                files::remove(&root.path(RESTART_MARKER))
             })
         }
         (KeepalivedState::Stopped | KeepalivedState::Running, _) => Ok(()),
@@ -141,7 +150,7 @@ fn announce(network: &NetworkConfig) -> Result<()> {
 /// Stops keepalived, and removes the addresses that a killed one has left behind.
 fn stop_keepalived(system: &System, reason: &str) -> Result<()> {
     log::debug!("keepalived: stopped: {reason}");
-    files::write(&system.root.path(KEEPALIVED_STOPPED_MARKER), "", 0o644)?;
+    files::write(&system.root.path(RESTART_MARKER), "", 0o644)?;
 
     // The addresses must go even if keepalived does not stop.
     let stopped = service::stop_keepalived(system);

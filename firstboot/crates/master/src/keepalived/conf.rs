@@ -9,6 +9,7 @@ use anyhow::Result;
 use cias_host::render::render;
 use cias_platform::keepalived::{KeepalivedSyntax, MANUAL_SWITCH_PRIORITY};
 use cias_site::Site;
+use cias_site::region::keyed_hash;
 use cias_site::vrid::virtual_router_id;
 use serde_json::json;
 
@@ -116,6 +117,21 @@ pub(crate) fn configured_addresses(text: &str) -> Vec<(Ipv4Addr, u8)> {
     inside_blocks(instance, "virtual_ipaddress")
         .filter_map(address)
         .collect()
+}
+
+/// A checksum of the settings in which two keepaliveds must agree to hear each other. `None` if the
+/// configuration has none, or is the administrator's own. VRRP sends both in clear text.
+pub(crate) fn vrrp_checksum(text: &str) -> Option<u16> {
+    let text = text.strip_prefix(GENERATED_HEADER)?;
+    let value = |keyword| {
+        text.lines()
+            .find_map(|line| line.trim().strip_prefix(keyword))
+    };
+    let settings = format!("{} {}", value("virtual_router_id ")?, value("auth_pass ")?);
+
+    // Not under the site key, which a rotation replaces at another moment.
+    let digest = keyed_hash(&"0".repeat(64), "cias vrrp", settings.as_bytes()).ok()?;
+    Some(u16::from_be_bytes([digest[0], digest[1]]))
 }
 
 /// The node's priority according to a configuration, without the platform's `offset`. It is 0 if

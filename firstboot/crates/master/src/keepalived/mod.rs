@@ -13,6 +13,7 @@ pub(crate) mod parse;
 pub(crate) mod priority;
 pub mod service;
 pub mod step;
+pub mod suspension;
 
 /// The bridge that carries the addresses.
 pub const BRIDGE: &str = "vmbr0";

@@ -2,9 +2,12 @@
 //! stops it if the node has priority 0 or packages that differ from the cluster's.
 
 use std::os::unix::fs::PermissionsExt;
+use std::sync::Mutex;
 
 use anyhow::{Context, Result};
 use cias_cluster::mismatch;
+use cias_cluster::voting::failover_context::lock;
+use cias_cluster::voting::view::ElectorView;
 use cias_host::files;
 use cias_host::system::{Sysroot, System};
 use cias_machine::eligibility::{OWN_PRIORITY_FILE, read_own_priority, valid_own_priority};
@@ -23,6 +26,7 @@ use super::priority::vrrp_priority;
 use super::service::{
     self, KEEPALIVED_PROGRAM, KEEPALIVED_SERVICE, KeepalivedState, RELOAD_MARKER, keepalived_state,
 };
+use super::suspension::{self, RESTART_MARKER};
 use super::{BRIDGE, hidden_vip};
 
 /// Where a configuration that is not ours is moved to.
@@ -35,7 +39,7 @@ const SECRETS_DIR: &str = "/etc/cias";
 /// This file exists from `cias switch` to this node until `cias release`.
 pub(crate) const MANUAL_SWITCH_MARKER: &str = "/var/lib/cias/switched";
 
-/// This file exists while this node takes the role from a Master that shuts down.
+/// This file exists while this node takes the role from a Master that shuts down or is evacuated.
 pub(crate) const SUCCESSION_MARKER: &str = "/run/cias/succeeding";
 
 pub struct ConfigureKeepalived {
@@ -79,9 +83,14 @@ enum Action {
     Start,
     Reload,
     Stop,
+    StandBy,
 }
 
 impl Action {
+    fn starts_or_reloads(self) -> bool {
+        matches!(self, Self::Start | Self::Reload)
+    }
+
     fn describe(self) -> String {
         match self {
             Self::SetAside => {
@@ -94,6 +103,9 @@ impl Action {
             Self::Start => format!("start {KEEPALIVED_SERVICE}"),
             Self::Reload => format!("have {KEEPALIVED_SERVICE} read its configuration again"),
             Self::Stop => format!("stop {KEEPALIVED_SERVICE}"),
+            Self::StandBy => {
+                format!("hold {KEEPALIVED_SERVICE} back while the Master has other VRRP settings")
+            }
         }
     }
 }
@@ -181,6 +193,22 @@ impl CurrentSetup {
     }
 }
 
+/// The actions that lead from the `current` setup to the `wanted` configuration. The failover manager
+/// would stop a keepalived with other VRRP settings than the Master's, so its start is left to that.
+fn plan_actions(root: &Sysroot, current: &CurrentSetup, wanted: Option<&str>) -> Vec<Action> {
+    let mut actions = current.plan(wanted);
+    let checksum = wanted.and_then(conf::vrrp_checksum);
+    let stands_by = ElectorView::read_fresh(root)
+        .is_some_and(|view| suspension::differs_from_master(&view, checksum));
+    if stands_by {
+        actions.retain(|action| !action.starts_or_reloads());
+        if !suspension::is_start_pending(root) {
+            actions.push(Action::StandBy);
+        }
+    }
+    actions
+}
+
 impl ConfigureKeepalived {
     pub fn new(site: &Site, identity: &NodeIdentity) -> Self {
         Self {
@@ -200,6 +228,10 @@ impl ConfigureKeepalived {
     }
 
     fn set_marker(&self, system: &System, marker: &str, is_set: bool) -> Result<()> {
+        /// A command and the failover manager may both take a priority back.
+        static CHANGING: Mutex<()> = Mutex::new(());
+
+        let _changing = lock(&CHANGING);
         let path = system.root.path(marker);
         if is_set {
             files::write(&path, "", 0o644)?;
@@ -290,6 +322,7 @@ impl ConfigureKeepalived {
             Action::Start => service::start(system),
             Action::Reload => service::reload(system),
             Action::Stop => service::stop_keepalived(system),
+            Action::StandBy => files::write(&root.path(RESTART_MARKER), "", 0o644),
         }
     }
 
@@ -332,7 +365,11 @@ impl ConfigureKeepalived {
             ));
         }
 
-        let actions = current.plan(wanted.as_deref());
+        let mut actions = plan_actions(&system.root, &current, wanted.as_deref());
+        // The Master may get this node's settings between `apply` and the check that follows it.
+        if suspension::is_start_pending(&system.root) {
+            actions.retain(|action| !action.starts_or_reloads());
+        }
         let mut todo: Vec<String> = actions.into_iter().map(Action::describe).collect();
         if wanted.is_some() && self.outdated_manual_config(&system.root)?.is_some() {
             todo.push(format!("write {MANUAL_SWITCH_CONF}, for a manual switch"));
@@ -381,7 +418,7 @@ impl Step for ConfigureKeepalived {
         }
 
         let wanted = self.wanted_config(system)?;
-        for action in CurrentSetup::read(root)?.plan(wanted.as_deref()) {
+        for action in plan_actions(root, &CurrentSetup::read(root)?, wanted.as_deref()) {
             Self::apply_action(system, action, wanted.as_deref().unwrap_or_default())
                 .with_context(|| action.describe())?;
         }

@@ -2,12 +2,15 @@
 
 use std::fs;
 
+use cias_cluster::voting::view;
 use cias_host::testing::Tree;
 use cias_platform::programs::Fake;
 use cias_site::testing::{example_site, example_with};
+use cias_state::role::ELECTOR_VIEW_FILE;
 use cias_state::testing;
 
 use super::super::service::PID_FILE;
+use super::super::suspension::tests::view_of_master_with;
 use super::*;
 
 const PRIORITY_50: &str = "[role]\npriority = 50\n";
@@ -415,4 +418,31 @@ fn on_proxmox_ve_9_only_keepalived_sees_a_raised_priority() {
         check(100, 254),
         cias_platform::keepalived::MANUAL_SWITCH_PRIORITY
     );
+}
+
+#[test]
+fn keepalived_is_left_to_the_failover_manager_while_the_master_has_another_router_id() {
+    let tree = installed();
+    let root = tree.root();
+    commands_run(&tree, PRIORITY_50);
+    let old_config = config_text(&tree);
+    let hear_master_with = |config: &str| {
+        view::publish(&root, ELECTOR_VIEW_FILE, &view_of_master_with(config)).unwrap();
+    };
+    let starts_keepalived = || {
+        let commands = commands_run(&tree, PRIORITY_50);
+        commands.contains(&"service keepalived start".to_owned())
+    };
+    set_running(&root, false);
+
+    hear_master_with(&old_config.replace("virtual_router_id ", "virtual_router_id 1"));
+    assert!(!starts_keepalived());
+    assert!(root.exists(RESTART_MARKER));
+
+    hear_master_with(&old_config);
+    assert!(!starts_keepalived());
+
+    // The administrator has stopped it.
+    fs::remove_file(root.path(RESTART_MARKER)).unwrap();
+    assert!(starts_keepalived());
 }
