@@ -199,8 +199,8 @@ Examples:
     Hook(HookCommand),
     /// Replace the site's secrets on all nodes
     ///
-    /// Afterwards old install media and removed nodes are refused. All nodes must answer. Needs
-    /// root.
+    /// Afterwards old install media, their API tokens and removed nodes are refused. Passwords
+    /// stay, and are listed. All nodes must answer. Needs root.
     #[command(after_long_help = after_help(&["cias rotate"]))]
     Rotate {
         /// Where to write the site file for new install media
@@ -243,8 +243,11 @@ Examples:
     #[command(after_long_help = after_help(&["cias upgrade cias-firstboot_0.6.0_amd64.deb", "cias upgrade cias-moosefs_4.57.5-1+cias5_amd64.deb", "cias upgrade --back"]))]
     Upgrade {
         /// The package
-        #[arg(value_name = "DEB", required_unless_present = "back")]
+        #[arg(value_name = "DEB", required_unless_present_any = ["back", "finish"])]
         package: Option<PathBuf>,
+        /// The last step: apply the new defaults that can cut something off, such as closed storage
+        #[arg(long, conflicts_with_all = ["package", "back", "force", "stop_guests"])]
+        finish: bool,
         /// Install the cias-firstboot that each node had before its last upgrade
         #[arg(long, conflicts_with = "package")]
         back: bool,
@@ -446,6 +449,13 @@ pub(super) fn dispatch(root: &Sysroot, operation: OperationCommand) -> Result<()
                 )
             })
         }
+        OperationCommand::Upgrade {
+            finish: true,
+            confirm,
+            ..
+        } => confirm.run(root, "upgrade --finish", |local_node| {
+            cias_operations::upgrades::finish::run(local_node, confirm.confirmation())
+        }),
         OperationCommand::Upgrade {
             package,
             force,

@@ -9,7 +9,7 @@ use cias_host::system::Sysroot;
 use cias_platform::cluster::ha_fencing;
 use cias_platform::command;
 use cias_site::installed;
-use cias_state::journal;
+use cias_state::{journal, unfinished};
 use cias_storage::backup;
 use cias_storage::moosefs::old_mount::MountFacts;
 use serde_json::Value;
@@ -41,6 +41,7 @@ pub fn run_operation<T>(
             root,
             site: installed::load(root)?,
             identity: journal::read_identity(root)?,
+            command_line,
             handle_request,
         })
     })
@@ -59,7 +60,9 @@ pub fn run_cluster_operation<T>(
             return operation(local_node);
         }
         let _lock = coordinator::lock(local_node, &format!("`{command_line}`"))?;
-        operation(local_node)
+        let done = operation(local_node)?;
+        unfinished::end(root, command_line)?;
+        Ok(done)
     })
 }
 

@@ -24,5 +24,6 @@ pub mod slow_step;
 pub mod step;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
+pub mod unfinished;
 pub mod update;
 pub mod waits;

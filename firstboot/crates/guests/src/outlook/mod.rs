@@ -254,8 +254,10 @@ impl<'a> Forecast<'a> {
     }
 
     fn likely_successor(&self, master: &str) -> Option<String> {
-        let others = self.view?.reachable().filter(|(_, it)| it.name != master);
-        let (_, successor) = others.max_by_key(|(_, it)| it.priority)?;
+        let view = self.view?;
+        let others = view.reachable().filter(|(_, it)| it.name != master);
+        let (_, successor) = others
+            .max_by_key(|(id, it)| (view.reason_not_to_succeed(*id, it).is_none(), it.priority))?;
         Some(successor.name.clone())
     }
 }

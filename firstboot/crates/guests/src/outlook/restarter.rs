@@ -456,7 +456,8 @@ impl<'a> Restarter<'a> {
             .as_ref()
             .is_some_and(|set| set.voters.is_majority(&ids));
         let does_master_stay = view.leader().is_some_and(|(_, it)| it.name != node);
-        are_majority && (does_master_stay || others().any(|(_, it)| it.priority > 0))
+        let has_successor = others().any(|(id, it)| view.reason_not_to_take_over(id, it).is_none());
+        are_majority && (does_master_stay || has_successor)
     }
 }
 

@@ -6,9 +6,11 @@ use std::mem::MaybeUninit;
 use cias_cluster::testing::voting::single_voter_view;
 use cias_cluster::voting::view::ElectorView;
 use cias_election::founder::MachineId;
+use cias_election::master::defect::NodeDefect;
 use cias_election::master::guest_lease::Heartbeat;
 use cias_election::master::participant::ElectionPeer;
 use cias_election::master::state::ElectorPhase;
+use cias_election::master::voters::VoteWeights;
 use cias_election::master::wire::PeerStatus;
 use cias_host::system::Sysroot;
 use cias_host::testing::Tree;
@@ -91,6 +93,29 @@ fn a_vm_that_the_heartbeat_omits_has_the_fate_of_the_others_on_9() {
     assert!(matches!(of_first, Fate::StaysDown(_)), "{of_first:?}");
     assert_eq!(fate_of(&root, &view, 220), of_first);
     assert_eq!(fate_of(&root, &view, 221), Fate::Off);
+}
+
+#[test]
+fn the_masters_guests_stay_down_if_no_other_node_would_take_its_role() {
+    let (tree, mut view) = site_with_a_full_node("");
+    let [b, c] = [1, 2].map(|byte| MachineId([byte; 16]));
+    let mut without_priority = view.peers[&b].clone();
+    "c".clone_into(&mut without_priority.status.name);
+    view.peers.insert(c, without_priority);
+    view.peers.get_mut(&b).unwrap().status.phase = ElectorPhase::Master;
+    view.voter_set.as_mut().unwrap().voters = VoteWeights::new([view.me, b, c], b);
+    view.status.phase = ElectorPhase::Voter;
+    view.status.priority = 50;
+
+    for (defect, lacks_master) in [
+        (None, false),
+        (Some(NodeDefect::Unavailable), true),
+        (Some(NodeDefect::DiskFull), true),
+    ] {
+        view.status.defect = defect;
+        let fate = format!("{:?}", fate_of(&tree.root(), &view, 101));
+        assert_eq!(fate.contains("can elect no Master"), lacks_master, "{fate}");
+    }
 }
 
 #[test]

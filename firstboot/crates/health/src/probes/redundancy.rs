@@ -11,7 +11,7 @@ use cias_state::role::is_voting;
 use cias_status_page::format::count_of;
 use cias_status_page::promises::{COPIES_PROBLEM, Problem};
 
-use super::unfinished::MAINTENANCE_PROBLEM;
+use super::unfinished::{MAINTENANCE_PROBLEM, SITE_MAINTENANCE_PROBLEM};
 use super::{CachedMetadataClient, Check, Outcome, ProbedNode, pending, warning};
 use crate::status::votes;
 
@@ -71,6 +71,12 @@ impl Growth {
     }
 }
 
+/// An interrupted `cias maintenance --site` leaves only some nodes in that maintenance.
+fn is_any_node_in_site_maintenance(root: &Sysroot) -> bool {
+    ElectorView::read_fresh(root)
+        .is_some_and(|view| view.heartbeats().any(|(_, it)| it.is_suspended))
+}
+
 #[derive(Default)]
 pub(super) struct Votes(Growth);
 
@@ -93,6 +99,10 @@ impl Check for Votes {
             Some("if the Master fails now, no node takes over: the nodes do not vote".to_owned())
         };
         Ok(Some(match obstacle {
+            None if is_any_node_in_site_maintenance(root) => {
+                let message = "no guest is taken over until `cias maintenance off --site`";
+                vec![pending("votes", message).with_cause(SITE_MAINTENANCE_PROBLEM)]
+            }
             None => {
                 self.0.grown_at = None;
                 Vec::new()

@@ -1,14 +1,21 @@
-//! What waits for the administrator to finish it: a maintenance, an update, or set-aside disks.
+//! What waits for the administrator to finish it: a command, a maintenance, or set-aside disks.
 
 use anyhow::Result;
 use cias_cluster::peers;
 use cias_guests::set_aside;
 use cias_guests::takeover::site_maintenance;
-use cias_host::system::System;
+use cias_host::files;
+use cias_host::system::{Sysroot, System};
+use cias_state::unfinished::{
+    self, COORDINATOR_LOCK, REBUILD_JOURNAL, RECOVERY_JOURNAL, ROTATION_IN_PROGRESS, STEP_LOCK,
+};
 use cias_state::update::UpdateRecord;
 use cias_status_page::problem::{FindingKind, Problem};
+use cias_storage::disks::record::DiskRecord;
+use cias_storage::moosefs::conf::DRAIN_MARKER;
 
 use super::{Outcome, ProbedNode};
+use crate::status::is_locked;
 
 pub(crate) const MAINTENANCE_PROBLEM: &str = "maintenance";
 pub(crate) const SITE_MAINTENANCE_PROBLEM: &str = "site-maintenance";
@@ -28,6 +35,69 @@ pub(super) fn check_set_aside_disks(system: &System, node: &ProbedNode) -> Resul
             })
             .collect(),
     ))
+}
+
+/// The commands that were typed on this node, and have ended before their work was done.
+pub(super) fn check_commands(system: &System, node: &ProbedNode) -> Result<Outcome> {
+    let root = &system.root;
+    // A command may begin or end while its traces are read.
+    let is_at_work = || is_locked(root, COORDINATOR_LOCK) || is_locked(root, STEP_LOCK);
+    let was_at_work = is_at_work();
+    let commands = begun_commands(root, node)?;
+    if was_at_work || is_at_work() {
+        return Ok(Some(Vec::new()));
+    }
+
+    let problem = |command: &String| {
+        let name = command.split(' ').nth(1).unwrap_or_default();
+        let remedy = match name {
+            "disk" => "repeat it, or call it off with `cias disk add`",
+            "leave" => "repeat it, or call it off with `cias maintenance off`",
+            "update" => "repeat it, or give it up with `cias update --cancel`",
+            "upgrade" if !command.ends_with("--finish") => {
+                "repeat it, or go back with `cias upgrade --back`"
+            }
+            _ => "repeat it on this node",
+        };
+        let message = format!("`{command}` has not finished: {remedy}");
+        super::warning(format!("unfinished:{name}"), message)
+    };
+    let mut problems: Vec<Problem> = commands.iter().map(problem).collect();
+    problems.sort_by(|one, other| one.id.cmp(&other.id));
+    problems.dedup_by(|one, other| one.id == other.id);
+    Ok(Some(problems))
+}
+
+fn begun_commands(root: &Sysroot, node: &ProbedNode) -> Result<Vec<String>> {
+    let me = &node.identity.name;
+    let mut commands = unfinished::begun_on(root, me)?;
+
+    // The record has the old and the new site key. With neither in use, a later rotation has run.
+    let rotation = files::read_editable(&root.path(ROTATION_IN_PROGRESS))?;
+    let is_rotating = rotation.is_some_and(|text| text.contains(&node.site.secrets.key));
+    // The drain for a maintenance writes a word into that file.
+    let is_leaving = root.read_trimmed(DRAIN_MARKER).as_deref() == Some("");
+    for (command, has_begun) in [
+        ("cias rotate", is_rotating),
+        ("cias leave", is_leaving),
+        ("cias disk remove", DiskRecord::read(root)?.is_draining()),
+        ("cias rebuild", root.try_exists(REBUILD_JOURNAL)?),
+        ("cias recover", root.try_exists(RECOVERY_JOURNAL)?),
+    ] {
+        if has_begun {
+            commands.push(command.to_owned());
+        }
+    }
+
+    // `check_update` reports a record that has a problem, or cannot be read.
+    if let Ok(Some(update)) = UpdateRecord::read(root)
+        && update.coordinator == *me
+        && update.problem().is_none()
+        && !update.awaits_coordinator()
+    {
+        commands.push(update.command().to_owned());
+    }
+    Ok(commands)
 }
 
 /// An update that has stopped. Its node is in maintenance, and so raises no alarm even if it is dead.
@@ -76,4 +146,51 @@ pub(super) fn check_maintenance(system: &System, _: &ProbedNode) -> Result<Outco
         ));
     }
     Ok(Some(problems))
+}
+
+#[cfg(test)]
+mod tests {
+    use cias_host::testing::Tree;
+    use cias_host::testing::cluster::put;
+    use cias_platform::programs::Fake;
+
+    use super::super::{example_node, summary};
+    use super::*;
+
+    #[test]
+    fn each_command_that_has_ended_halfway_is_a_finding_unless_one_is_at_work() {
+        let node = example_node();
+        let update = serde_json::json!({
+            "coordinator": "a", "remaining": ["b"], "saved_at": cias_host::clock::unix_now(),
+        });
+        let draining = r#"{"mounts": {"/data/disk1": "draining"}}"#;
+        let upgrade = "/etc/pve/priv/cias/unfinished/cias_upgrade";
+        for (file, text, wanted) in [
+            (ROTATION_IN_PROGRESS, &*node.site.secrets.key, "rotate"),
+            (ROTATION_IN_PROGRESS, "outdated", ""),
+            (DRAIN_MARKER, "", "leave"),
+            (DRAIN_MARKER, "maintenance", ""),
+            (REBUILD_JOURNAL, "{}", "rebuild"),
+            (RECOVERY_JOURNAL, "{}", "recover"),
+            ("/var/lib/cias/disks.json", draining, "disk"),
+            (
+                "/etc/pve/priv/cias/update.json",
+                &update.to_string(),
+                "update",
+            ),
+            (upgrade, "a", "upgrade"),
+            (upgrade, "b", ""),
+        ] {
+            let tree = Tree::from_text("/run/cias/\n");
+            let fake = Fake::default();
+            let system = fake.on(tree.root());
+            put(&system.root.path(file), text);
+
+            let found = summary(check_commands(&system, &node));
+            assert_eq!(found.replace("warning unfinished:", ""), wanted, "{file}");
+
+            let _lock = files::lock_blocking(&system.root.path(COORDINATOR_LOCK)).unwrap();
+            assert_eq!(summary(check_commands(&system, &node)), "");
+        }
+    }
 }

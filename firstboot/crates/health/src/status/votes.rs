@@ -167,6 +167,22 @@ fn metadata_warnings(view: &ElectorView, report: &FailoverReport) -> Vec<String>
     warnings
 }
 
+/// What keeps each node but the `master` from taking over; `None` if one of them would.
+fn why_no_successor(view: &ElectorView, master: Option<MachineId>) -> Option<String> {
+    let mut reasons = Vec::new();
+    for (id, status) in view.reachable() {
+        if Some(id) == master || id == WITNESS_ID {
+            continue;
+        }
+        let reason = view.reason_not_to_take_over(id, status)?;
+        reasons.push(format!("not {}, because {reason}", status.name));
+    }
+    if reasons.is_empty() {
+        return Some("no other node is heard".to_owned());
+    }
+    Some(reasons.join("; "))
+}
+
 /// Why there is no Master, or why the present one would have no successor.
 pub(crate) fn failover_warning(view: &ElectorView, report: &FailoverReport) -> Option<String> {
     let voters = &view.voter_set.as_ref()?.voters;
@@ -182,13 +198,13 @@ pub(crate) fn failover_warning(view: &ElectorView, report: &FailoverReport) -> O
         })
     };
     let are_majority = voters.is_majority(&others().map(|(id, _)| id).collect());
-    let has_successor = others().any(|(_, peer_status)| peer_status.priority > 0);
+    let why_no_successor = why_no_successor(view, master);
 
     if master.is_some() {
-        let reason = match (are_majority, has_successor) {
-            (true, true) => return None,
-            (true, false) => "the others have the priority 0",
-            (false, _) => "the others are no majority",
+        let reason = if are_majority {
+            why_no_successor?
+        } else {
+            "the others are no majority".to_owned()
         };
         return Some(format!(
             "if the Master fails now, no node takes over: {reason}"
@@ -214,8 +230,10 @@ pub(crate) fn failover_warning(view: &ElectorView, report: &FailoverReport) -> O
         ))
     } else if !are_majority {
         Some("no majority is heard: power on more nodes, or see `cias promote --help`".to_owned())
-    } else if !has_successor {
-        Some("all voters that are heard have the priority 0: power on another node, or see `cias switch --help`".to_owned())
+    } else if let Some(reasons) = why_no_successor {
+        Some(format!(
+            "no node takes over: {reasons}; `cias switch --help` shows how to choose one"
+        ))
     } else {
         report
             .takeover_error
@@ -381,6 +399,7 @@ mod tests {
     use std::time::Duration;
 
     use cias_cluster::testing::voting::single_voter_view;
+    use cias_election::master::defect::NodeDefect;
     use cias_election::master::fencing_state::FencingState;
     use cias_election::master::message::Ballot;
     use cias_election::master::participant::ElectionPeer;
@@ -461,11 +480,38 @@ mod tests {
             ),
             (
                 status(3, |peer| peer.status.priority = 0),
-                "no node takes over: the others have the priority 0",
+                "no node takes over: not n1, because it has the priority 0; not n2, because it has",
+            ),
+            (
+                status(3, |peer| peer.status.defect = Some(NodeDefect::Unavailable)),
+                "not n2, because its keepalived or its failover manager does not run",
+            ),
+            (
+                status(3, |peer| peer.status.defect = Some(NodeDefect::DiskFull)),
+                "not n2, because its system disk is full",
+            ),
+            (
+                status(3, |peer| peer.status.is_leaving = true),
+                "not n2, because its services were ended",
             ),
         ] {
             assert!(found.contains(wanted), "{found}");
         }
+    }
+
+    #[test]
+    fn a_node_without_etc_pve_still_counts_as_a_successor() {
+        let found = status(3, |peer| peer.status.defect = Some(NodeDefect::NoEtcPve));
+        assert_eq!(found.lines().count(), 1, "{found}");
+    }
+
+    #[test]
+    fn a_majority_without_a_master_names_what_keeps_each_node_from_the_role() {
+        let mut view = single_voter_view(ElectorPhase::Voter);
+        view.status.priority = 50;
+        view.status.defect = Some(NodeDefect::Unavailable);
+        let found = failover_warning(&view, &FailoverReport::default()).unwrap();
+        assert!(found.contains("not a, because its keepalived"), "{found}");
     }
 
     #[test]

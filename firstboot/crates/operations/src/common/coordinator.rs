@@ -18,17 +18,12 @@ use cias_host::{files, parallel};
 use cias_platform::cluster::liveness;
 use cias_platform::cluster::members::Members;
 use cias_state::pause::LEFT_MARKER;
+use cias_state::unfinished::{COORDINATOR_LOCK, STEP_LOCK};
 use cias_state::update::UpdateRecord;
 use nix::fcntl::Flock;
 
 use super::local_node::{LocalNode, OPERATIONS_LOG};
 use super::request::{self, UpdateStep};
-
-/// Names the operation that holds it. Release 0.3.0 locks it only for an update, and leaves it empty.
-const COORDINATOR_LOCK: &str = "/run/cias/update.lock";
-
-/// Held during a long request, which goes on if its coordinator dies.
-const STEP_LOCK: &str = "/run/cias/step.lock";
 
 const UPDATE: &str = "an update";
 

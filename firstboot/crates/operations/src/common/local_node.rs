@@ -99,6 +99,8 @@ pub struct LocalNode<'a> {
     pub(crate) root: &'a Sysroot,
     pub(crate) site: Site,
     pub(crate) identity: NodeIdentity,
+    /// The command that this process carries out, such as `cias site apply`.
+    pub(crate) command_line: &'a str,
     /// Answers a request to this very node. A function pointer, because the handlers depend on this
     /// module.
     pub(crate) handle_request: fn(&LocalNode, AnyRequest) -> Result<Value>,
@@ -129,6 +131,11 @@ impl LocalNode<'_> {
             own_name: &self.identity.name,
             gateway: self.gateway_vm()?,
         })
+    }
+
+    /// Makes this process's command a finding until [`crate::run_cluster_operation`] has seen it succeed.
+    pub(crate) fn record_begin(&self) -> Result<()> {
+        cias_state::unfinished::begin(self.root, self.command_line, &self.identity.name)
     }
 
     /// Keeps other operations from beginning on this node.
@@ -367,6 +374,7 @@ impl<'a> LocalNode<'a> {
                 name: "b".to_owned(),
                 fqdn: "b.example".to_owned(),
             },
+            command_line: "cias example",
             handle_request: |_, _| anyhow::bail!("the request has failed"),
         }
     }

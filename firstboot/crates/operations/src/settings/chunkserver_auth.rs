@@ -58,6 +58,7 @@ pub fn run(
         return Ok(plan);
     }
 
+    local_node.record_begin()?;
     auth::set_required(local_node.root, is_required)?;
     durability::sync_pmxcfs(local_node.root)?;
     // The Master comes first. The others need the setting only when they take over.

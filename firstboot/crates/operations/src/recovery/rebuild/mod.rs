@@ -17,6 +17,7 @@ use cias_host::{files, outcome, parallel};
 use cias_notify::event;
 use cias_platform::cluster::{self, durability, ha_fencing, pvecm, votes};
 use cias_platform::pmxcfs;
+use cias_state::unfinished::REBUILD_JOURNAL;
 use serde::{Deserialize, Serialize};
 
 use self::merge::MergedFiles;
@@ -26,8 +27,6 @@ use crate::common::report::OperationReport;
 use crate::common::request::{self, NodeHoldings};
 use crate::departures::{remove, stranded};
 use crate::storage::user_storage;
-
-const REBUILD_JOURNAL: &str = "/var/lib/cias/rebuild.json";
 
 const MAX_PARALLEL_REQUESTS: usize = 16;
 

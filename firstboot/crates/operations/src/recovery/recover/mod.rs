@@ -25,6 +25,7 @@ use cias_platform::guests::config;
 use cias_platform::pmxcfs;
 use cias_site::installed::SITE_FILE;
 use cias_state::journal;
+use cias_state::unfinished::RECOVERY_JOURNAL;
 use cias_storage::moosefs::{auth, creation, detect};
 use cias_storage::recovery::bundle::Bundle;
 use cias_storage::recovery::hold::RECOVERING_MARKER;
@@ -37,7 +38,6 @@ use crate::OperationReport;
 use crate::common::local_node::{Confirmation, LocalNode, SETTLE_TIMEOUT, confirm, refused};
 use crate::common::request::{self, RecoveryStep};
 
-const RECOVERY_JOURNAL: &str = "/var/lib/cias/recovery.json";
 const MAX_PARALLEL_REQUESTS: usize = 16;
 
 #[derive(Debug, clap::Args)]
