@@ -68,6 +68,18 @@ impl UpdateRecord {
         durability::sync_pmxcfs(root)
     }
 
+    /// Notes that a maintenance of `node` is no longer the update's to end.
+    pub fn end_turn_of(root: &Sysroot, node: &str) -> Result<()> {
+        match Self::read(root)? {
+            Some(mut record) if record.current.as_deref() == Some(node) => {
+                record.current = None;
+                record.boot_before = None;
+                record.save(root)
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// The command that resumes the work.
     pub fn command(&self) -> &'static str {
         if self.replaces_mounts {

@@ -350,6 +350,19 @@ fn guests_return_several_at_once_and_one_that_fails_holds_up_no_other() {
         "guest 705 is on a",
     ];
     assert_prints(&node, "maintenance off", 0, &wanted);
+
+    // The maintenance has ended, and the same command tries only the failed return again.
+    assert!(!node.path(MARKER).exists());
+    for id in 701..=705 {
+        std::fs::remove_file(node.path(&format!("etc/pve/priv/cias/moves/{id}"))).unwrap();
+    }
+    let idle_peer = r#"/bin/dd bs=4096 count=1 status=none >/dev/null; echo '{"Ok": null}'"#;
+    node.stub("ssh", Some(idle_peer));
+    let (repeated, _) = node.assert_exit(0, &["maintenance", "off"]);
+    assert!(
+        repeated.contains("guest 701 is on a") && !repeated.contains("guest 702"),
+        "{repeated}"
+    );
 }
 
 #[test]

@@ -179,7 +179,7 @@ impl Evacuation {
         let mut done = OperationReport::from_steps(lines.into_iter().flatten());
 
         if let Some(successor) = &self.successor {
-            switch::switch(local_node.root, Some(successor), true)?;
+            switch::hand_over(local_node.root, successor)?;
             done.steps.push(format!("{successor} is the Master"));
         }
         switch::release(local_node.root)?;

@@ -15,6 +15,7 @@ use cias_platform::cluster::durability;
 use cias_platform::guests::config::{self, GuestConfig};
 use cias_platform::guests::volume::Volume;
 use cias_platform::pmxcfs;
+use cias_state::update::UpdateRecord;
 use cias_storage::ceph::noout;
 
 use crate::common::coordinator;
@@ -24,6 +25,11 @@ use crate::common::request::{self, EvacuationOptions, PlannedMigration, StopCons
 use crate::evacuation::{self, Evacuation, ha_placed, moving, parallel, stopped_guests};
 use crate::storage::node_storage;
 
+/// Lists the guests that have failed to return to the node `name` at the end of its last maintenance.
+fn failed_returns_file(name: &str) -> String {
+    format!("{}/cias-returns.json", pmxcfs::node_dir(name))
+}
+
 /// Marks a node as in maintenance. The marker lists where its guests go, so that they can return.
 pub(crate) fn mark_in_maintenance(
     local_node: &LocalNode,
@@ -31,6 +37,7 @@ pub(crate) fn mark_in_maintenance(
     new_migrations: &[GuestMove],
     consent: StopConsent,
 ) -> Result<()> {
+    files::remove(&local_node.root.path(&failed_returns_file(name)))?;
     let file = peers::maintenance_marker(name);
     let mut migrations: Vec<PlannedMigration> =
         local_node.root.try_read_json(&file)?.unwrap_or_default();
@@ -63,6 +70,14 @@ fn clear_maintenance_mark(local_node: &LocalNode, name: &str) -> Result<()> {
     Ok(())
 }
 
+/// An update that was interrupted in the turn of the node `name` would end its next maintenance, which
+/// is the administrator's. An unreadable record resumes nothing, and must not hold a maintenance up.
+fn end_turn_of_update(local_node: &LocalNode, name: &str) {
+    if let Err(error) = UpdateRecord::end_turn_of(local_node.root, name) {
+        log::warn!("an unfinished update may still count {name} as its current node: {error:#}");
+    }
+}
+
 /// The nodes that were in maintenance when the peers were last refreshed.
 fn nodes_in_maintenance(local_node: &LocalNode) -> Result<Vec<String>> {
     Ok(peers::all(local_node.root)?
@@ -86,6 +101,14 @@ pub fn begin(
     let name = peers::find(local_node.root, node.unwrap_or(&local_node.identity.name))?.name;
 
     let mut done = OperationReport::default();
+    let is_new = confirmation != Confirmation::DryRun
+        && !local_node
+            .root
+            .try_exists(&peers::maintenance_marker(&name))?;
+    if is_new {
+        end_turn_of_update(local_node, &name);
+    }
+
     if name == local_node.identity.name {
         // Merely marking another node, which may have failed, waits for no operation.
         let _cluster_lock = match confirmation {
@@ -161,6 +184,10 @@ pub(crate) fn evacuate_this_node(
 
     let mut moved = evacuation.execute(local_node)?;
     moved.append(ha_placed::hand_over(local_node, &evacuation.guests)?);
+    // If the Master has failed during the moves, this node may have taken over.
+    if local_node.master()?.name == *name {
+        moved.append(Evacuation::plan_with(local_node, false, None, options)?.execute(local_node)?);
+    }
     let has_moved = !moved.steps.is_empty();
     done.append(moved);
     // The node may be powered off before its agent lists the running guests again.
@@ -226,6 +253,7 @@ pub fn end(
 
     if !is_dry_run {
         clear_maintenance_mark(local_node, &name)?;
+        end_turn_of_update(local_node, &name);
     }
     done.steps.push(format!("{name} is not in maintenance"));
     Ok(done)
@@ -249,6 +277,7 @@ fn start_stopped_guests(
 }
 
 /// Returns the guests that the marker of the node `name` lists, unless ha-manager has done that.
+/// Without a marker, tries those again that have failed to return.
 fn bring_all_back(
     local_node: &LocalNode,
     name: &str,
@@ -256,8 +285,13 @@ fn bring_all_back(
     is_dry_run: bool,
 ) -> Result<OperationReport> {
     let root = local_node.root;
-    let marker = peers::maintenance_marker(name);
-    let migrations: Vec<PlannedMigration> = root.try_read_json(&marker)?.unwrap_or_default();
+    let mut migrations: Vec<PlannedMigration> =
+        match root.try_read_json(&peers::maintenance_marker(name))? {
+            Some(of_maintenance) => of_maintenance,
+            None => root
+                .try_read_json(&failed_returns_file(name))?
+                .unwrap_or_default(),
+        };
     let listed = migrations.iter().map(|it| it.id).collect();
     let members = peers::all(root)?;
 
@@ -265,7 +299,7 @@ fn bring_all_back(
     let mut returns = Vec::new();
     let mut bytes = BTreeMap::new();
     let mut live_only = BTreeSet::new();
-    for migration in migrations {
+    for migration in migrations.clone() {
         let PlannedMigration { id, kind, to, .. } = migration;
         if migration.is_live_only {
             live_only.insert(id);
@@ -302,12 +336,30 @@ fn bring_all_back(
     // A guest that fails to return must not keep the others away.
     let try_return = |planned: &GuestMove| {
         let is_live_only = live_only.contains(&planned.id);
-        Ok(bring_back(local_node, planned, is_live_only, is_dry_run))
+        Ok((
+            planned.id,
+            bring_back(local_node, planned, is_live_only, is_dry_run),
+        ))
     };
-    for result in parallel::migrate_all(local_node.system, &returns, &bytes, try_return)? {
+    let mut failed = BTreeSet::new();
+    for (id, result) in parallel::migrate_all(local_node.system, &returns, &bytes, try_return)? {
         match result {
             Ok(line) => done.steps.extend(line),
-            Err(error) => done.follow_ups.push(format!("{error:#}")),
+            Err(error) => {
+                failed.insert(id);
+                let line = format!("{error:#}; `cias maintenance off {name}` tries again");
+                done.follow_ups.push(line);
+            }
+        }
+    }
+
+    if is_reachable && !is_dry_run {
+        migrations.retain(|it| failed.contains(&it.id));
+        let path = root.path(&failed_returns_file(name));
+        if migrations.is_empty() {
+            files::remove(&path)?;
+        } else {
+            pmxcfs::write_shared(&path, serde_json::to_vec(&migrations)?)?;
         }
     }
     Ok(done)

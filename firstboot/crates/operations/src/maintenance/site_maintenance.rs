@@ -110,6 +110,8 @@ pub(crate) fn set_on_this_node(local_node: &LocalNode, is_on: bool) -> Result<()
     if is_on {
         return site_maintenance::begin(local_node.root);
     }
+    // In this order, an interruption leaves no node disarmed outside a maintenance.
+    let armed = disarm::arm_this_node(local_node, OPERATION);
     site_maintenance::end(local_node.root)?;
-    disarm::arm_this_node(local_node, OPERATION)
+    armed
 }

@@ -5,6 +5,7 @@
 //! running. `ha-manager crm-command disarm-ha` is not used: 9.0 and 9.1 lack it, it needs quorum,
 //! and its state is in the database that our commands replace.
 
+use std::fs::File;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
@@ -13,6 +14,7 @@ use cias_host::outcome::ErrorClass;
 use cias_host::runner::Command;
 use cias_host::system::{Sysroot, System};
 use cias_host::wait::Wait;
+use nix::fcntl::Flock;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -23,6 +25,9 @@ use crate::pmxcfs;
 /// While this file exists, systemd starts neither daemon, not even at a boot. It names the operation
 /// that has disarmed the node.
 pub(crate) const DISARMED_MARKER: &str = "/var/lib/cias/ha-disarmed";
+
+/// Exists while a process has to start the daemons again, and is locked by that process.
+const START_DUE_MARKER: &str = "/run/cias/ha-start-due";
 
 /// watchdog-mux keeps this directory for as long as any daemon has armed the watchdog.
 const WATCHDOG_ARMED_MARKER: &str = "/run/watchdog-mux.active";
@@ -134,6 +139,7 @@ pub fn arm(system: &System) -> Result<()> {
     if !system.root.exists(DISARMED_MARKER) {
         return Ok(());
     }
+    let _lock = mark_start_as_due(&system.root)?;
     files::remove(&system.root.path(DISARMED_MARKER))?;
     start(system)
 }
@@ -155,6 +161,7 @@ pub fn while_disarmed<T>(system: &System, work: impl FnOnce() -> Result<T>) -> R
         return work();
     }
 
+    let _lock = mark_start_as_due(&system.root)?;
     let stopped = HaDaemon::STOP_ORDER
         .into_iter()
         .try_for_each(|daemon| stop(system, daemon));
@@ -164,6 +171,28 @@ pub fn while_disarmed<T>(system: &System, work: impl FnOnce() -> Result<T>) -> R
     let value = done?;
     started?;
     Ok(value)
+}
+
+fn mark_start_as_due(root: &Sysroot) -> Result<Flock<File>> {
+    files::create_dir(&root.path("/run/cias"), 0o755)?;
+    files::lock_shared(&root.path(START_DUE_MARKER))
+}
+
+/// For the agent: starts the daemons for a process that died in [`while_disarmed`] or [`arm`]. Without
+/// a working `/etc/pve` their watchdog could reset the node, so this waits for that.
+pub fn start_after_interruption(system: &System) -> Result<()> {
+    let root = &system.root;
+    if !root.exists(START_DUE_MARKER) || root.exists(DISARMED_MARKER) {
+        return Ok(());
+    }
+    let Ok(_lock) = files::try_lock(&root.path(START_DUE_MARKER), String::new) else {
+        return Ok(());
+    };
+    if !can_stop_daemons(system) {
+        return Ok(());
+    }
+    log::info!("the HA manager is started, because an interrupted command has left it stopped");
+    start(system)
 }
 
 fn stop(system: &System, daemon: HaDaemon) -> Result<()> {
@@ -214,7 +243,7 @@ fn start(system: &System) -> Result<()> {
          `{START_ADVICE}` works",
         failures.join("; ")
     );
-    Ok(())
+    files::remove(&system.root.path(START_DUE_MARKER))
 }
 
 #[cfg(test)]
@@ -284,6 +313,26 @@ mod tests {
         });
 
         assert_fails(done, ErrorClass::Failed, "pmxcfs does not start");
+        assert_eq!(starts_and_stops(&fake), ALL_CALLS);
+    }
+
+    #[test]
+    fn the_agent_arms_a_node_once_the_process_that_has_disarmed_it_is_gone() {
+        let tree = armed_node();
+        let fake = releasing_daemons(&tree);
+        let system = fake.on(tree.root());
+
+        let die_during_work = || {
+            while_disarmed(&system, || -> Result<()> {
+                start_after_interruption(&system)?;
+                std::panic::resume_unwind(Box::new(()))
+            })
+        };
+        assert!(std::panic::catch_unwind(std::panic::AssertUnwindSafe(die_during_work)).is_err());
+        assert_eq!(starts_and_stops(&fake), ALL_CALLS[..2]);
+
+        start_after_interruption(&system).unwrap();
+        start_after_interruption(&system).unwrap();
         assert_eq!(starts_and_stops(&fake), ALL_CALLS);
     }
 
