@@ -119,6 +119,8 @@ const ON_BOTH_PLATFORMS: &[&str] = &[
     "power-flicker",
     "mount-hangs",
     "closed-storage",
+    "full-system-disk",
+    "guest-addresses",
     "master-dies",
     "master-cut-off",
     "remove-dead",
@@ -135,6 +137,9 @@ const ON_BOTH_PLATFORMS: &[&str] = &[
     "maintenance-last-copy",
     "leave-cut",
     "rebuild-cut",
+    "rotate-cut",
+    "maintenance-cut",
+    "hangups",
     "nemesis",
 ];
 

@@ -13,13 +13,17 @@ mod exercise;
 mod failed_moves;
 mod failing_disk;
 mod findings;
+mod full_system_disk;
 mod gateway_moves;
+mod guest_addresses;
 mod guides;
 mod guides_removal;
 mod ha_side_effects;
+mod hangups;
 mod hooks;
 mod interrupted;
 mod interrupted_departures;
+mod mail_relay;
 mod many_moves;
 mod master_loss;
 mod mounts;
@@ -34,6 +38,7 @@ mod refusals;
 mod repair;
 mod restores;
 mod state_files;
+mod storage_key;
 mod update;
 mod upgrade;
 mod watchers;
@@ -205,6 +210,18 @@ pub(crate) const ALL: &[Scenario] = &[
         "the agent starts a pmxcfs that has died, but not one that was stopped"
     ),
     scenario!(
+        "full-system-disk",
+        3,
+        full_system_disk::run,
+        "a full system disk stops only that node's /etc/pve, which returns by itself once there is space"
+    ),
+    scenario!(
+        "guest-addresses",
+        3,
+        guest_addresses::run,
+        "a guest cannot take the VIP or a node's address, also after a flush and a reboot"
+    ),
+    scenario!(
         "doctor",
         3,
         findings::every_finding,
@@ -227,6 +244,12 @@ pub(crate) const ALL: &[Scenario] = &[
         3,
         alerts::run_without_repeats,
         "an alert arrives once after an outage of the relay, and a dead Master is one message"
+    ),
+    scenario!(
+        "mail-relay",
+        1,
+        mail_relay::run,
+        "the relay's certificate is verified or pinned, all mail has the site's sender, and the test prints the relay's answer"
     ),
     scenario!(
         "failing-disk",
@@ -340,7 +363,73 @@ pub(crate) const ALL: &[Scenario] = &[
         "rebuild-cut",
         2,
         interrupted::rebuild,
-        "the same for `cias site apply`, `cias rotate` and `cias rebuild`"
+        "the same for `cias rebuild`"
+    ),
+    scenario!(
+        "settings-cut",
+        3,
+        interrupted::settings,
+        "the same for `cias site apply` with a new router ID, and `cias chunkserver-auth`"
+    ),
+    scenario!(
+        "rotate-cut",
+        3,
+        interrupted::rotate,
+        "the same for `cias rotate`"
+    ),
+    scenario!(
+        "maintenance-cut",
+        3,
+        interrupted::maintenance,
+        "the same for the maintenance of the Master, and of the site"
+    ),
+    scenario!(
+        "disks-cut",
+        3,
+        interrupted::disks,
+        "the same for `cias disk remove` and `cias disk add`"
+    ),
+    scenario!(
+        "doctor-cut",
+        3,
+        interrupted::doctor,
+        "the same for `cias doctor --fix`, which replaces a damaged database"
+    ),
+    scenario!(
+        "upgrade-cut",
+        3,
+        interrupted::upgrade,
+        "the same for `cias upgrade`, and its way back"
+    ),
+    scenario!(
+        "repair-cut",
+        2,
+        repair::with_kills,
+        "the same for `cias repair`"
+    ),
+    scenario!(
+        "revert-cut",
+        3,
+        restores::revert_with_kills,
+        "the same for `cias revert`"
+    ),
+    scenario!(
+        "recover-cut",
+        1,
+        recovery::with_kills,
+        "the same for `cias recover`, and its acceptance"
+    ),
+    Scenario {
+        name: "update-cut",
+        description: "the same for `cias update`",
+        image: ImageVariant::Pve9,
+        run: |lab| run_on_cluster(lab, "update-cut", 3, update::with_kills),
+    },
+    scenario!(
+        "hangups",
+        3,
+        hangups::run,
+        "`cias switch` and `cias rotate` die halfway: priorities and keepalived come back, the page names the rest, and a dead Master has a successor"
     ),
     Scenario {
         name: "ha-side-effects",

@@ -4,6 +4,7 @@ use anyhow::{Context, Result, ensure};
 use storage_lab::Pace;
 use toml_edit::value;
 
+use super::interrupted::run_with_kills_until;
 use crate::rack::{DiskWriters, GATEWAY, GuestDisks, Guide, NODE_NAMES, Rack};
 use crate::scenarios::service_checks;
 
@@ -44,11 +45,7 @@ pub(crate) fn one_node(rack: &mut Rack) -> Result<()> {
     rack.reinstall(0, &["system"])?;
     rack.wait_on(0, NAMES_THE_COMMAND)?;
     rack.wait_on(0, "cias doctor >/root/said; grep 'cias recover' /root/said && ! grep 'server does not answer' /root/said")?;
-    let page = format!(
-        "{} http://127.0.0.1:{}/",
-        rack.shell().print_url,
-        crate::rack::STATUS_PAGE_PORT
-    );
+    let page = rack.shell().print_status_page("/");
     rack.wait_on(0, &format!("{page} >/root/said; grep 'waits for a recovery' /root/said && grep '<code>cias recover' /root/said"))?;
     check_that_plans_and_refusals_touch_nothing(rack)?;
 
@@ -83,6 +80,30 @@ pub(crate) fn one_node(rack: &mut Rack) -> Result<()> {
     server.run("! ls /data/disk1/cias-recovery/kept-chunks")?;
     rack.wait_until_joined(1)?;
     check_shutdown(rack)
+}
+
+pub(crate) fn with_kills(rack: &mut Rack) -> Result<()> {
+    rack.wait_on(0, WAITS_FOR_DATA_DISK)?;
+    rack.create_guest(0, 101, GuestDisks::Shared)?;
+    let writers = cut_power_under_writers(rack, 0)?;
+    rack.reinstall(0, &["system"])?;
+    rack.wait_on(0, NAMES_THE_COMMAND)?;
+    rack.wait_on(0, "cias recover --dry-run")?;
+
+    let server = &rack.servers[0];
+    let has_ended = "[ ! -e /var/lib/cias/recovery.json ] && qm status 101";
+    run_with_kills_until(rack, 0, "cias recover --yes", || {
+        server.run(has_ended).map(drop)
+    })?;
+    rack.wait_for_guest_writes(0, 101)?;
+    writers.stop_and_check(rack)?;
+
+    let is_accepted = "! ls /data/disk1/cias-recovery/kept-chunks";
+    run_with_kills_until(rack, 0, "cias recover --accept --yes", || {
+        server.run(is_accepted).map(drop)
+    })?;
+    server.run(is_accepted)?;
+    rack.wait_until_joined(1)
 }
 
 /// The install media do not get this change.

@@ -4,6 +4,7 @@
 use anyhow::{Result, ensure};
 use storage_lab::Pace;
 
+use super::interrupted::run_with_kills;
 use crate::node_shell::{define_guest_command, set_copies_command};
 use crate::rack::{DiskWriters, Rack};
 
@@ -19,10 +20,12 @@ const GUEST_DISK: &str = "/mnt/mfs/a/images/102/disk.raw";
 const SCRUB_AGAIN: &str = "cias watch scrub --later 1500";
 
 /// Takes a chunk's name and a chunkserver's address. The three messages begin a write, carry the
-/// byte with its checksum, and end the write.
+/// byte with its checksum, and end the write. They follow the proof, unless `MooseFS` is too old for one.
 const WRITE_ONE_BYTE: &str = r#"perl -MIO::Socket::INET -e '
     my $chunk = pack "H*", join "", $ARGV[0] =~ /(\w+)_(\w+)/;
     my $server = IO::Socket::INET->new("$ARGV[1]:9422") or die;
+    open STDIN, "<&", $server or die;
+    `mfssupervisor -K /etc/mfs/storage.key` eq "ok\n" or die if -e "/etc/mfs/storage.key";
     sub message { print $server pack "N N/a", @_ }
     sub reply {
         my $length;
@@ -79,6 +82,13 @@ pub(super) fn run(rack: &mut Rack) -> Result<()> {
     overwrite_stale_copy(rack)?;
     drop_stale_copy(rack)?;
     empty_trash(rack)
+}
+
+pub(super) fn with_kills(rack: &mut Rack) -> Result<()> {
+    create_files(rack)?;
+    damage_copies(rack)?;
+    run_with_kills(rack, 1, &format!("cias repair {IMAGES}/decayed --yes"))?;
+    assert_content(rack, "decayed", "/root/data")
 }
 
 fn create_files(rack: &Rack) -> Result<()> {

@@ -4,6 +4,7 @@
 use anyhow::{Context, Result, ensure};
 use cias_platform::Platform;
 
+use super::interrupted::run_with_kills_until;
 use super::{assert_runs_on, wait_for_guest_host};
 use crate::node_shell::define_guest_command;
 use crate::rack::{NODE_NAMES, Rack, RackServer};
@@ -46,11 +47,43 @@ pub(crate) fn run(rack: &mut Rack) -> Result<()> {
     old_copy_shuts_down_before_a_reset(rack)
 }
 
+/// The agents finish a move whose command has died, and a repeat is refused meanwhile.
+pub(crate) fn revert_with_kills(rack: &mut Rack) -> Result<()> {
+    let isolated = &rack.servers[ISOLATED_NODE];
+    let disk = local_disk(rack, 112);
+    create_local_vm(rack, 112, "web", 1)?;
+    back_up(rack, 112)?;
+    isolated.run(&format!("echo newest >{disk} && qm start 112"))?;
+    rack.wait_until_guest_known(112)?;
+
+    rack.net.set_connected(&isolated.port(), false)?;
+    declare_dead(rack)?;
+    rack.wait_for_mail(&["guest 112", "RESTORED from"])?;
+    rack.net.set_connected(&isolated.port(), true)?;
+    rack.wait_for_mail(&["has set the disks of guest 112 aside", "`cias revert 112-"])?;
+    rack.wait_until_settled()?;
+
+    let revert = revert_command_in(&rack.mail_texts().concat())?;
+    let is_back = || assert_runs_on(rack, 112, ISOLATED_NODE);
+    run_with_kills_until(rack, 0, &format!("{revert} --yes"), is_back)?;
+    is_back()?;
+    isolated.run(&format!("grep newest {disk}")).map(drop)
+}
+
+fn revert_command_in(text: &str) -> Result<String> {
+    let name = text
+        .split("`cias revert ")
+        .nth(1)
+        .and_then(|rest| rest.split('`').next());
+    name.map(|name| format!("cias revert {name}"))
+        .with_context(|| format!("no command in {text:?}"))
+}
+
 /// The node must reset because its shared guest has moved. Before that, it must shut down the
 /// original of a local guest that was restored elsewhere.
 fn old_copy_shuts_down_before_a_reset(rack: &Rack) -> Result<()> {
     let isolated = &rack.servers[ISOLATED_NODE];
-    rack.edit_site(r"sed -i 's/^\[guests\]$/&\nrestore_minutes = 0/' /etc/cias/site.toml")?;
+    rack.edit_site("sed -i 's/^restore_minutes = .*/restore_minutes = 0/' /etc/cias/site.toml")?;
     create_local_vm(rack, 116, "notes", 5)?;
     back_up(rack, 116)?;
     isolated.run(&define_guest_command(
@@ -151,16 +184,7 @@ fn declare_dead(rack: &Rack) -> Result<()> {
 /// Runs the command that the mail names, and then the one that it prints.
 fn revert_twice(rack: &Rack, host: usize) -> Result<()> {
     let disk = local_disk(rack, 112);
-    let command_in = |text: &str| {
-        let name = text
-            .split("`cias revert ")
-            .nth(1)
-            .and_then(|rest| rest.split('`').next());
-        name.map(|name| format!("cias revert {name}"))
-            .with_context(|| format!("no command in {text:?}"))
-    };
-
-    let revert = command_in(&rack.mail_texts().concat())?;
+    let revert = revert_command_in(&rack.mail_texts().concat())?;
     rack.servers[0].run_expecting(
         "cias revert 112",
         3,
@@ -173,7 +197,11 @@ fn revert_twice(rack: &Rack, host: usize) -> Result<()> {
     rack.servers[ISOLATED_NODE].run(&format!("grep newest {disk}"))?;
     rack.servers[host].run(&format!("grep since-the-restore {disk}.set-aside-*"))?;
 
-    rack.run_and_show(1, &format!("{} --yes", command_in(&output)?), &["runs on"])?;
+    rack.run_and_show(
+        1,
+        &format!("{} --yes", revert_command_in(&output)?),
+        &["runs on"],
+    )?;
     assert_runs_on(rack, 112, host)?;
     rack.servers[host].run(&format!("grep since-the-restore {disk}"))?;
     rack.servers[ISOLATED_NODE].run(&format!(

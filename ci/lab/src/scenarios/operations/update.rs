@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
+use super::interrupted::run_with_kills;
 use super::{assert_runs_on, start_bound_guest, state_files};
 use crate::rack::{GuestDisks, GuestTraces, Guide, NODE_NAMES, Rack};
 use crate::wait;
@@ -27,17 +28,7 @@ pub(super) fn run(rack: &mut Rack) -> Result<()> {
     rack.slow_ha_manager_down()?;
     rack.wait_until_healthy(3)?;
     for (id, index) in GUESTS {
-        let server = &rack.servers[index];
-        server.write_file(
-            "/root/repository",
-            0o755,
-            include_str!("update-repository.sh"),
-        )?;
-        server.run(&format!(
-            "/root/repository {} && dpkg -i /srv/apt/lab-update.deb \
-             && echo edited >/etc/lab-update.conf && /root/repository {NEW_VERSION}",
-            OLD_VERSIONS[index]
-        ))?;
+        offer_update(rack, index)?;
         rack.create_guest(index, id, GuestDisks::Shared)?;
     }
     for (id, _) in GUESTS {
@@ -73,6 +64,34 @@ pub(super) fn run(rack: &mut Rack) -> Result<()> {
             "guest {id} has not written for {pause:.0?}"
         );
     }
+    Ok(())
+}
+
+/// No node reboots, which would empty its list of kills.
+pub(super) fn with_kills(rack: &mut Rack) -> Result<()> {
+    for (index, server) in rack.servers.iter().enumerate() {
+        offer_update(rack, index)?;
+        server.run("touch /root/update-needs-no-reboot")?;
+    }
+    rack.wait_until_healthy(3)?;
+
+    run_with_kills(rack, 1, "cias update --yes")?;
+    rack.wait_on_each(&has_version(NEW_VERSION))?;
+    rack.wait_until_healthy(3)
+}
+
+fn offer_update(rack: &Rack, index: usize) -> Result<()> {
+    let server = &rack.servers[index];
+    server.write_file(
+        "/root/repository",
+        0o755,
+        include_str!("update-repository.sh"),
+    )?;
+    server.run(&format!(
+        "/root/repository {} && dpkg -i /srv/apt/lab-update.deb \
+         && echo edited >/etc/lab-update.conf && /root/repository {NEW_VERSION}",
+        OLD_VERSIONS[index]
+    ))?;
     Ok(())
 }
 
