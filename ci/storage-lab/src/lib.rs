@@ -9,7 +9,7 @@ mod host;
 mod soak;
 
 pub use cluster::{Cluster, Daemon, MASTER_ADDRESS, Node, Plan, Programs, flushes_of};
-pub use cluster::{GIGABIT_QDISC, SLOW_FLUSH, SlowDisk, detach_descriptors};
+pub use cluster::{GIGABIT_QDISC, SLOW_FLUSH, STORAGE_KEY, SlowDisk, detach_descriptors};
 pub use guest::{DISKS, Drive, Guest, KillSwitch, Pace, Record, Workload, check_copies};
 pub use host::{Host, output_of, wait_until};
 pub use soak::soak;

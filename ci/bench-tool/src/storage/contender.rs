@@ -103,6 +103,9 @@ impl Testbed<'_> {
         let cluster = &contender.cluster;
         for (node, label) in cluster.nodes().iter().zip(LABELS) {
             apply_product_settings(node, label)?;
+            if Programs::at(tree).knows_storage_key()? {
+                node.require_key()?;
+            }
             for daemon in Daemon::ALL {
                 node.set_programs(daemon, Programs::at(tree));
             }

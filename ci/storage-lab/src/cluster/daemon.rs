@@ -96,6 +96,9 @@ impl Node {
             Daemon::Mount,
             "mfsnice=0,mfsioretries=1000000000,mfsfsyncmintime=0",
         )?;
+        if plan.has_key {
+            self.require_key()?;
+        }
         for (daemon, line) in &plan.settings {
             self.set(*daemon, line)?;
         }
@@ -140,7 +143,7 @@ impl Node {
             .insert(daemon, programs);
     }
 
-    fn program(&self, daemon: Daemon) -> Result<PathBuf> {
+    pub(super) fn program(&self, daemon: Daemon) -> Result<PathBuf> {
         let others = self
             .other_programs
             .lock()

@@ -2,6 +2,7 @@
 
 mod daemon;
 mod descriptors;
+mod key;
 mod node;
 mod plan;
 mod programs;
@@ -17,6 +18,7 @@ use nix::sys::signal::{Signal, kill};
 
 pub use self::daemon::{Daemon, MASTER_ADDRESS};
 pub use self::descriptors::detach_descriptors;
+pub use self::key::STORAGE_KEY;
 pub use self::node::{GIGABIT_QDISC, Node, flushes_of};
 pub use self::plan::Plan;
 pub use self::programs::Programs;
@@ -138,9 +140,9 @@ impl Cluster {
             .nodes
             .iter()
             .find(|node| node.pid(Daemon::Master).is_some());
-        let mut stream = master
-            .context("no metadata server runs")?
-            .connect(MASTER_ADDRESS, CLIENT_PORT)?;
+        let master = master.context("no metadata server runs")?;
+        let mut stream = master.connect(MASTER_ADDRESS, CLIENT_PORT)?;
+        master.prove_key(&stream)?;
         // A packet begins with its type and its length. Both are zero in a keep-alive.
         stream.write_all(&(CLTOMA_CSERV_LIST << 32).to_be_bytes())?;
         let mut header = [0; 8];

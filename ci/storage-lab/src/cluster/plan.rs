@@ -13,6 +13,7 @@ pub struct Plan {
     pub(super) daemons: Vec<Vec<Daemon>>,
     pub(super) settings: Vec<(Daemon, String)>,
     pub(super) other_programs: Vec<(usize, Daemon, Programs)>,
+    pub(super) has_key: bool,
     pub(super) data_mib: u64,
     pub(super) file_system: &'static str,
     pub(super) disk_suffix: String,
@@ -30,6 +31,7 @@ impl Plan {
             daemons,
             settings: Vec::new(),
             other_programs: Vec::new(),
+            has_key: false,
             data_mib: 16 * 1024,
             file_system: "ext4",
             disk_suffix: String::new(),
@@ -51,6 +53,12 @@ impl Plan {
     /// Takes one daemon from another build.
     pub fn programs(mut self, node: usize, daemon: Daemon, programs: Programs) -> Self {
         self.other_programs.push((node, daemon, programs));
+        self
+    }
+
+    /// Calls [`super::Node::require_key`] on each node.
+    pub fn with_key(mut self) -> Self {
+        self.has_key = true;
         self
     }
 

@@ -62,6 +62,12 @@ impl Programs {
         })
     }
 
+    /// Whether this build can prove a storage key. Stock MooseFS and CIAS 0.5.0 cannot.
+    pub fn knows_storage_key(&self) -> Result<bool> {
+        let mount = self.find("mfsmount").context("the build has no mfsmount")?;
+        Ok(String::from_utf8_lossy(&std::fs::read(mount)?).contains("mfskeyfile"))
+    }
+
     /// The path of the program `name`, if it is part of this build.
     pub fn find(&self, name: &str) -> Option<PathBuf> {
         let paths = ["usr/sbin", "usr/bin"].map(|directory| self.tree.join(directory).join(name));

@@ -28,6 +28,7 @@ const VMS: usize = 4;
 /// the faults, the migrations and the snapshots, but not the timing.
 pub fn soak(programs: Programs, events: usize, seed: u64) -> Result<()> {
     let cluster = Plan::new(programs, NODES)
+        .with_key()
         .setting(
             Daemon::Master,
             "WRITES_DELAY_INIT = 0\nREPLICATIONS_DELAY_INIT = 10",

@@ -26,6 +26,11 @@ impl Connection {
         Ok(Self(stream))
     }
 
+    /// Takes over a connection that the caller has begun.
+    pub fn on(stream: TcpStream) -> Self {
+        Self(stream)
+    }
+
     /// Opens a session, which is a change with this `name` in it, and then asks a question.
     pub fn change_and_ask(cluster: &Cluster, name: &str) -> Result<Self> {
         let mut client = Self::open(cluster.node(0), CLIENT_PORT)?;

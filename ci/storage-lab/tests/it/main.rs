@@ -21,6 +21,7 @@ mod repair;
 mod replay;
 mod space;
 mod stopping;
+mod storage_key;
 mod syncing;
 mod web_view;
 

@@ -1,4 +1,5 @@
-//! Without a fault, a request costs as many packets and syncs as it did in CIAS 0.4.0.
+//! Without a fault, a request costs as many packets and syncs as it did in CIAS 0.4.0, also with
+//! the storage key.
 
 use std::fs::{self, File};
 use std::ops::RangeInclusive;
@@ -24,10 +25,12 @@ const MASTER_REQUESTS: RangeInclusive<u32> = 404..=699;
 const DATA_REQUESTS: RangeInclusive<u32> = 200..=255;
 /// The Master's orders and questions to chunkservers.
 const ORDERS: RangeInclusive<u32> = 100..=399;
+const GREETING: u32 = u32::from_be_bytes(*b"KEY1");
 
 /// The packets from the mount to the Master, from the mount to chunkservers, and from the Master to
-/// chunkservers. Then the syncs of the Master, and those of both chunkservers together.
-type Cost = [usize; 5];
+/// chunkservers. Then the syncs of the Master, and those of both chunkservers together. Last, the
+/// greetings with which the mount and the chunkservers begin a proof of the storage key.
+type Cost = [usize; 6];
 
 /// Gets the number of the round.
 type Request<'a> = &'a dyn Fn(u64) -> Result<()>;
@@ -54,6 +57,7 @@ fn start_traced() -> Result<Option<Cluster>> {
         return Ok(None);
     };
     let cluster = plan
+        .with_key()
         .daemons(0, &[])
         .daemons(1, &[])
         .daemons(2, &[])
@@ -64,7 +68,7 @@ fn start_traced() -> Result<Option<Cluster>> {
         "strace",
         "-Dfqqxx",
         "--seccomp-bpf",
-        "--trace=write,writev,/sync",
+        "--trace=write,writev,sendto,/sync",
     ];
     for (node, daemon) in [(0, Master), (1, Chunkserver), (2, Chunkserver), (0, Mount)] {
         cluster.node(node).start_under(daemon, &strace)?;
@@ -85,11 +89,12 @@ fn total_cost(cluster: &Cluster) -> Result<Cost> {
         count_packets(&master, ORDERS),
         count_syncs(&master),
         count_syncs(&chunkservers),
+        count_packets(&(mount + &chunkservers), GREETING..=GREETING),
     ])
 }
 
 fn median_cost(cluster: &Cluster, request: Request) -> Result<Cost> {
-    let mut columns: [Vec<usize>; 5] = Default::default();
+    let mut columns: [Vec<usize>; 6] = Default::default();
     for round in 1..=ROUNDS {
         // What a read costs depends on the handle's lease, so each round begins without one.
         std::thread::sleep(LEASE);
@@ -153,19 +158,22 @@ fn check_costs(cluster: &Cluster) -> Result<()> {
     };
     // Each write and each discard is followed by a flush.
     let requests: [(&str, Request, Cost); 12] = [
-        ("overwrite", &overwrite, [2, 3, 0, 0, 4]),
-        ("cached overwrite", &cached_overwrite, [2, 3, 0, 0, 4]),
-        ("append", &append, [2, 3, 0, 1, 4]),
-        ("new chunk", &begin_chunk, [2, 3, 2, 2, 8]),
-        ("discard", &discard, [4, 3, 0, 0, 4]),
-        ("idle flush", &flush, [0, 0, 0, 0, 0]),
-        ("read", &read, [1, 1, 0, 0, 0]),
-        ("read of a hole", &read_hole, [2, 0, 0, 0, 0]),
-        ("resize", &resize, [1, 0, 0, 1, 0]),
-        ("stat", &stat, [1, 0, 0, 0, 0]),
-        ("cat", &read_file, [2, 0, 0, 0, 0]),
-        ("ls -l and cat", &list_and_read, [4, 0, 0, 0, 0]),
+        ("overwrite", &overwrite, [2, 3, 0, 0, 4, 0]),
+        ("cached overwrite", &cached_overwrite, [2, 3, 0, 0, 4, 0]),
+        ("append", &append, [2, 3, 0, 1, 4, 0]),
+        ("new chunk", &begin_chunk, [2, 3, 2, 2, 8, 0]),
+        ("discard", &discard, [4, 3, 0, 0, 4, 0]),
+        ("idle flush", &flush, [0, 0, 0, 0, 0, 0]),
+        ("read", &read, [1, 1, 0, 0, 0, 0]),
+        ("read of a hole", &read_hole, [2, 0, 0, 0, 0, 0]),
+        ("resize", &resize, [1, 0, 0, 1, 0, 0]),
+        ("stat", &stat, [1, 0, 0, 0, 0, 0]),
+        ("cat", &read_file, [2, 0, 0, 0, 0, 0]),
+        ("ls -l and cat", &list_and_read, [4, 0, 0, 0, 0, 0]),
     ];
+
+    let [.., greetings] = total_cost(cluster)?;
+    assert!(greetings > 0, "the trace shows no proof of the key");
 
     let mut changes = Vec::new();
     for (name, request, wanted) in requests {
