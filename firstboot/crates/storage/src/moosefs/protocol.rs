@@ -1,17 +1,20 @@
 //! A minimal client for the metadata server's protocol, which the `MooseFS` web view uses too
-//! (docs/dev/facts.md 18). Every version answers these requests without a login. Chunkservers frame
-//! their messages in the same way.
+//! (docs/dev/facts.md 18). Every version answers these requests without a login, but a closed
+//! storage wants the [proof of its key](super::proof) first. Chunkservers frame their messages in the
+//! same way.
 
-use std::io::{Read, Write};
+use std::io::{self, ErrorKind, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4, TcpStream};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
+use cias_host::system::Sysroot;
 
-use super::CHUNKSERVER_PORT;
 use super::chunk_file::{BLOCKS_PER_CHUNK, ZEROS_CHECKSUM};
 use super::decide::Chunkserver;
 use super::dialect::Dialect;
+use super::key_file::{KeyFile, StorageKey};
+use super::{CHUNKSERVER_PORT, proof};
 
 /// The metadata server's port for mounts and queries.
 pub const MASTER_CLIENT_PORT: u16 = 9421;
@@ -37,16 +40,29 @@ pub fn is_port_open(address: Ipv4Addr, port: u16) -> bool {
 }
 
 /// Whether the metadata server answers a request. An open port does not prove that, because the
-/// kernel accepts connections for a server that hangs.
+/// kernel accepts connections for a server that hangs. A server that refuses the storage key does not
+/// hang, and still serves its open connections, so that counts as an answer.
 pub fn is_master_responsive(server: SocketAddrV4) -> bool {
-    send_request(server, LIST_CHUNKSERVERS, &[]).is_ok()
+    let Ok(mut stream) = connect(server) else {
+        return false;
+    };
+    // A request without the key is refused, but that still tells whether the server hangs.
+    let key = own_key().unwrap_or_default();
+    let reply = send_first_message(&mut stream, key, LIST_CHUNKSERVERS, &[])
+        .and_then(|()| read_reply(LIST_CHUNKSERVERS + 1, &mut stream));
+    !reply.is_err_and(|error| is_timeout(&error))
+}
+
+fn is_timeout(error: &anyhow::Error) -> bool {
+    let kind = error.downcast_ref().map(io::Error::kind);
+    matches!(kind, Some(ErrorKind::WouldBlock | ErrorKind::TimedOut))
 }
 
 fn connect(server: SocketAddrV4) -> Result<TcpStream> {
-    Ok(TcpStream::connect_timeout(
-        &SocketAddr::V4(server),
-        IO_TIMEOUT,
-    )?)
+    let stream = TcpStream::connect_timeout(&SocketAddr::V4(server), IO_TIMEOUT)?;
+    stream.set_read_timeout(Some(IO_TIMEOUT))?;
+    stream.set_write_timeout(Some(IO_TIMEOUT))?;
+    Ok(stream)
 }
 
 /// Lists all chunkservers that the metadata server knows, including disconnected ones.
@@ -96,12 +112,27 @@ pub(super) fn send_request(server: SocketAddrV4, kind: u32, body: &[u8]) -> Resu
 /// Sends a message on a new connection.
 pub(crate) fn send_message(server: SocketAddrV4, kind: u32, body: &[u8]) -> Result<TcpStream> {
     let mut stream = connect(server)?;
-    stream.set_read_timeout(Some(IO_TIMEOUT))?;
-    stream.set_write_timeout(Some(IO_TIMEOUT))?;
+    send_first_message(&mut stream, own_key()?, kind, body)?;
+    Ok(stream)
+}
+
+/// A socket always leads to the real machine's daemons, so the real machine's key applies.
+fn own_key() -> Result<Option<StorageKey>> {
+    Ok(KeyFile::configured(&Sysroot::default())?.and_then(|file| file.send))
+}
+
+fn send_first_message(
+    stream: &mut TcpStream,
+    key: Option<StorageKey>,
+    kind: u32,
+    body: &[u8],
+) -> Result<()> {
+    if let Some(key) = key {
+        proof::prove(stream, key)?;
+    }
 
     let length = u32::try_from(body.len())?;
-    stream.write_all(&[&kind.to_be_bytes(), &length.to_be_bytes(), body].concat())?;
-    Ok(stream)
+    Ok(stream.write_all(&[&kind.to_be_bytes(), &length.to_be_bytes(), body].concat())?)
 }
 
 pub(crate) fn read_u32(stream: &mut impl Read) -> Result<u32> {
@@ -172,6 +203,52 @@ mod tests {
     fn message(kind: u32, body: &[u8]) -> Vec<u8> {
         let length = u32::try_from(body.len()).unwrap();
         [&kind.to_be_bytes()[..], &length.to_be_bytes(), body].concat()
+    }
+
+    #[test]
+    fn a_master_that_refuses_is_responsive_and_a_silent_one_is_not() {
+        let listener = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+        let port = listener.local_addr().unwrap().port();
+        let server = SocketAddrV4::new(Ipv4Addr::LOCALHOST, port);
+
+        std::thread::scope(|scope| {
+            scope.spawn(|| drop(listener.accept()));
+            assert!(is_master_responsive(server));
+        });
+        assert!(!is_master_responsive(server));
+    }
+
+    #[test]
+    fn a_server_that_does_not_prove_the_key_gets_no_request() {
+        let listener = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+        let port = listener.local_addr().unwrap().port();
+        let send = |stream: &mut TcpStream| {
+            send_first_message(stream, Some(StorageKey([7; 32])), LIST_CHUNKSERVERS, &[])
+        };
+        let open = || {
+            let client = connect(SocketAddrV4::new(Ipv4Addr::LOCALHOST, port)).unwrap();
+            (client, listener.accept().unwrap().0)
+        };
+
+        // The impostor returns the client's own proof.
+        let (mut client, mut impostor) = open();
+        std::thread::scope(|scope| {
+            let request = scope.spawn(move || send(&mut client));
+            let mut greeting = [0; 40];
+            impostor.read_exact(&mut greeting).unwrap();
+            greeting[3] = b'2';
+            impostor.write_all(&greeting).unwrap();
+            let error = request.join().unwrap().unwrap_err();
+            assert!(error.to_string().contains("has not proved"), "{error}");
+            assert!(!is_timeout(&error));
+        });
+        assert_eq!(impostor.read(&mut [0]).unwrap(), 0);
+
+        // A server that hangs must be told from one that refuses.
+        let (mut client, _silent) = open();
+        let short = Some(Duration::from_millis(1));
+        client.set_read_timeout(short).unwrap();
+        assert!(is_timeout(&send(&mut client).unwrap_err()));
     }
 
     #[test]
