@@ -262,8 +262,8 @@ fn an_unreadable_file_system_is_assumed_to_hold_an_installation() {
     // Such a disk is not formatted as a data disk either.
     machine = damaged("", "eda");
     fs::write(machine.root().join("etc/fstab"), "").unwrap();
-    let disks = DataDisks::new(&site_with("[disks]\nwipe = \"all\"\n"))
-        .with_extra_devices(vec!["eda".into()]);
+    let site = site_with("[disks]\nwipe = \"all\"\nfirst_setup_only = false\n");
+    let disks = DataDisks::new(&site).with_extra_devices(vec!["eda".into()]);
     let before = machine.fingerprints();
     disks.apply(&machine.system()).unwrap();
     let warnings = disks.check(&machine.system()).unwrap().warnings;

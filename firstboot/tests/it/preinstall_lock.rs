@@ -53,7 +53,7 @@ fn concurrent_inspections_of_data_disks_agree() {
     )
     .unwrap();
     machine.add("ede", GIB, |_| ());
-    let site = site_with("[disks]\nwipe = \"all\"\n");
+    let site = site_with("[disks]\nwipe = \"all\"\nfirst_setup_only = false\n");
     let check = || {
         DataDisks::new(&site)
             .with_extra_devices(machine.names())

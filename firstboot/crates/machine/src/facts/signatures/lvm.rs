@@ -3,7 +3,7 @@
 //! Only the linear parts that lie on this physical volume can be read. Anybody may have written the
 //! metadata, so every number in it is checked.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read, Seek, SeekFrom};
 
 use super::bytes::{corrupt, read_at};
@@ -31,18 +31,8 @@ impl<D: Read + Seek> LogicalVolume<D> {
     /// Opens the volume `name` on the physical volume `device`. Returns `None` if the volume does
     /// not begin there.
     pub fn open(mut device: D, name: &str) -> io::Result<Option<Self>> {
-        let length = device.seek(SeekFrom::End(0))?.min(SCANNED_END_SIZE);
-        let head_length = usize::try_from(length).map_err(io::Error::other)?;
-        let ends = DiskEnds {
-            size: length,
-            head: read_at(&mut device, 0, head_length)?,
-            tail_offset: length,
-            tail: Vec::new(),
-        };
-        let (physical_id, text) = members::lvm_id_and_metadata(&ends)
-            .ok_or_else(|| corrupt("its LVM metadata cannot be read"))?;
-
-        let segments = Metadata::parse(&text).segments(name, &physical_id);
+        let (physical_id, metadata) = read_metadata(&mut device)?;
+        let segments = metadata.segments(name, &physical_id);
         if !segments.iter().any(|segment| segment.logical_start == 0) {
             return Ok(None);
         }
@@ -52,6 +42,30 @@ impl<D: Read + Seek> LogicalVolume<D> {
             position: 0,
         }))
     }
+}
+
+/// The names of all volumes in the group of the physical volume `device`, thin ones included.
+pub fn volume_names(mut device: impl Read + Seek) -> io::Result<BTreeSet<String>> {
+    let (_, Metadata(values)) = read_metadata(&mut device)?;
+    let names = values
+        .keys()
+        .filter_map(|path| path.strip_prefix("logical_volumes/")?.split('/').next());
+    Ok(names.map(str::to_owned).collect())
+}
+
+/// The id of the physical volume `device`, and the metadata of its group.
+fn read_metadata(device: &mut (impl Read + Seek)) -> io::Result<(String, Metadata)> {
+    let length = device.seek(SeekFrom::End(0))?.min(SCANNED_END_SIZE);
+    let head_length = usize::try_from(length).map_err(io::Error::other)?;
+    let ends = DiskEnds {
+        size: length,
+        head: read_at(device, 0, head_length)?,
+        tail_offset: length,
+        tail: Vec::new(),
+    };
+    let (physical_id, text) = members::lvm_id_and_metadata(&ends)
+        .ok_or_else(|| corrupt("its LVM metadata cannot be read"))?;
+    Ok((physical_id, Metadata::parse(&text)))
 }
 
 impl<D: Read + Seek> Read for LogicalVolume<D> {

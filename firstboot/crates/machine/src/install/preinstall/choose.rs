@@ -73,10 +73,15 @@ impl DiskInventory<'_> {
     }
 
     fn content(&self, disk: &Disk) -> DiskContent {
-        match self.inspection(disk) {
+        let content = match self.inspection(disk) {
             Some(inspection) => DiskContent::classify(disk, inspection),
             None => DiskContent::classify(disk, &DiskInspection::default()),
+        };
+        // In a site with ZFS, a precondition refuses every root pool until a person asks.
+        if self.may_reinstall || self.has_pool_of_zfs_site(disk) {
+            return content.into_plain_system();
         }
+        content
     }
 
     /// The first internal disk that is in doubt, or else the first that has no block device yet.
@@ -89,7 +94,7 @@ impl DiskInventory<'_> {
             let (reason, remedy) = if let Some(fault) = self.fault(disk) {
                 (fault, REPAIR_ADVICE.to_owned())
             } else if !filter.erase_data
-                && let Some(reason) = self.unknown_boot_disk(disk)
+                && let Some(reason) = self.protected_boot_disk(disk)
             {
                 (
                     reason,
@@ -135,18 +140,19 @@ impl DiskInventory<'_> {
         None
     }
 
-    /// Describes a bootable disk without a known operating system, which may still be the server's
+    /// Describes a bootable disk that is refused for what it holds, but may still be the server's
     /// system disk. A mounted disk does not count, since its file systems were not inspected.
-    fn unknown_boot_disk(&self, disk: &Disk) -> Option<String> {
-        let DiskContent::Data(data) = self.content(disk) else {
-            return None;
-        };
+    fn protected_boot_disk(&self, disk: &Disk) -> Option<String> {
         if !disk.mounts.is_empty() || !content::is_bootable(disk) {
             return None;
         }
-        Some(format!(
-            "a machine starts from it, and it holds no system that is known here: {data}"
-        ))
+        match self.content(disk) {
+            DiskContent::Data(data) => Some(format!(
+                "a machine starts from it, and it holds no system that is known here: {data}"
+            )),
+            DiskContent::SystemWithGuests(what) => Some(format!("it holds {what}")),
+            DiskContent::Nothing | DiskContent::System(_) => None,
+        }
     }
 
     /// Why `disk` cannot be the system disk under `filter`.
@@ -191,8 +197,11 @@ impl DiskInventory<'_> {
 
     /// Whether `disk` has the volume group `pve` or, in a site with ZFS, a root pool.
     fn has_system_group_or_pool(&self, disk: &Disk) -> bool {
-        content::has_proxmox_group(disk)
-            || (self.rules.filesystem.is_zfs() && disk.signatures().any(Signature::is_of_root_pool))
+        content::has_proxmox_group(disk) || self.has_pool_of_zfs_site(disk)
+    }
+
+    fn has_pool_of_zfs_site(&self, disk: &Disk) -> bool {
+        self.rules.filesystem.is_zfs() && disk.signatures().any(Signature::is_of_root_pool)
     }
 
     /// Whether `disk` has data, and not even an unknown system.
@@ -451,15 +460,17 @@ fn unusable_reason(disk: &Disk, all: &[Disk], rules: DiskRules) -> Option<String
 /// Device names change from boot to boot, and which disks are left changes with each one that is
 /// late or broken.
 fn data_protection_reason(disk: &Disk, content: &DiskContent) -> Option<String> {
-    let DiskContent::Data(what) = content else {
-        return None;
+    let what = match content {
+        DiskContent::Data(data) => format!("data and no operating system ({data})"),
+        DiskContent::SystemWithGuests(what) => what.clone(),
+        DiskContent::Nothing | DiskContent::System(_) => return None,
     };
     let serial_hint = disk
         .serial
         .as_ref()
         .map_or(String::new(), |serial| format!(" = {serial:?}"));
     Some(format!(
-        "it holds data and no operating system ({what}): only install.disk.serial{serial_hint} or install.disk.wwn can name it"
+        "it holds {what}: only install.disk.serial{serial_hint} or install.disk.wwn can name it"
     ))
 }
 

@@ -23,6 +23,9 @@ pub enum DiskContent {
     Nothing,
     /// An operating system, beside which there may be data.
     System(String),
+    /// The system of a host that CIAS has not installed, and the guests that it has or may have.
+    /// It is protected like data.
+    SystemWithGuests(String),
     /// Data, and no operating system that is known here.
     Data(String),
 }
@@ -35,6 +38,16 @@ impl DiskContent {
     pub fn classify(disk: &Disk, inspection: &DiskInspection) -> Self {
         let is_bootable = is_bootable(disk);
         let data = describe_data(disk);
+        let has_datastore = disk.signatures().any(|it| it.kind == SignatureKind::Vmfs);
+        let system = |name: &str| {
+            if has_datastore {
+                Self::SystemWithGuests(format!("{name} and a VMFS datastore"))
+            } else if inspection.may_have_guests {
+                Self::SystemWithGuests(format!("{name} and the storage of its guests"))
+            } else {
+                Self::System(name.to_owned())
+            }
+        };
 
         if inspection.has_system_volume {
             Self::System(
@@ -43,29 +56,31 @@ impl DiskContent {
                     .to_owned(),
             )
         } else if !inspection.installations.is_empty() {
-            Self::System("Proxmox VE".to_owned())
-        } else if is_bootable && let Some(system) = &inspection.operating_system {
-            Self::System(system.clone())
+            // Its marker protects a node, whatever the site says.
+            system("Proxmox VE").into_plain_system()
+        } else if is_bootable && let Some(name) = &inspection.operating_system {
+            system(name)
         } else if is_bootable && has_proxmox_group(disk) {
-            Self::System("Proxmox VE".to_owned())
+            system("Proxmox VE")
         } else if is_bootable && disk.signatures().any(Signature::is_of_root_pool) {
-            Self::System("Proxmox VE or another system on ZFS".to_owned())
+            // The datasets of a pool cannot be listed without importing it.
+            Self::SystemWithGuests("a system on ZFS, whose pool may have guests".to_owned())
         } else if is_bootable && is_esxi(disk) {
-            // Whoever reads the countdown must know that there may be guests on the disk.
-            if disk
-                .signatures()
-                .any(|found| found.kind == SignatureKind::Vmfs)
-            {
-                Self::System("ESXi and a VMFS datastore".to_owned())
-            } else {
-                Self::System("ESXi".to_owned())
-            }
+            system("ESXi")
         } else if is_unfinished_installation(disk) || is_unfinished_esp_installation(disk) {
             Self::System(UNFINISHED_INSTALLATION.to_owned())
         } else if data.is_empty() {
             Self::Nothing
         } else {
             Self::Data(data.join(", "))
+        }
+    }
+
+    /// The same content, with guests that need no protection beyond that of their system.
+    pub(super) fn into_plain_system(self) -> Self {
+        match self {
+            Self::SystemWithGuests(what) => Self::System(what),
+            other => other,
         }
     }
 
@@ -78,7 +93,7 @@ impl DiskContent {
     pub fn describe(&self) -> Option<&str> {
         match self {
             Self::Nothing => None,
-            Self::System(what) | Self::Data(what) => Some(what),
+            Self::System(what) | Self::SystemWithGuests(what) | Self::Data(what) => Some(what),
         }
     }
 }
@@ -293,7 +308,7 @@ mod tests {
             };
             let found = DiskContent::classify(&disk, &DiskInspection::default());
             assert_eq!(
-                matches!(found, DiskContent::System(_)),
+                matches!(found, DiskContent::SystemWithGuests(_)),
                 is_system,
                 "{found:?}"
             );
@@ -340,6 +355,9 @@ mod tests {
                 ..disk("sda", 10)
             };
             let found = DiskContent::classify(&disk, &DiskInspection::default());
+            let has_guests = matches!(found, DiskContent::SystemWithGuests(_));
+            assert_eq!(has_guests, what == "with its datastore", "{what}");
+            let found = found.into_plain_system();
             let system = if let DiskContent::System(name) = &found {
                 Some(name.as_str())
             } else {

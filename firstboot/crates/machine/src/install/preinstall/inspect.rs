@@ -16,8 +16,8 @@ use cias_host::system::System;
 use serde::{Deserialize, Serialize};
 
 use super::marker::{self, Installation, MAX_INSTALLATIONS_SHOWN};
-use super::operating_system;
 use super::preconditions::{self, PROXMOX_VOLUME_GROUP};
+use super::{guest_volumes, operating_system};
 use crate::facts::disks::{Disk, SYSTEM_VOLUME_NAME, device_number};
 use crate::facts::signatures::ext::{self, ExtReader};
 use crate::facts::signatures::fat::FatReader;
@@ -46,6 +46,9 @@ pub struct DiskInspection {
     /// The disk has a system volume with a file system, and so perhaps the last copies of chunks.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) has_system_volume: bool,
+    /// The disk has guests' volumes, or a place for them that cannot be read here.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) may_have_guests: bool,
     /// Why there may be more than was found.
     pub doubt: Option<String>,
 }
@@ -119,6 +122,8 @@ pub fn inspect_disk(system: &System, disk: &Disk) -> Result<DiskInspection> {
             inspect(open_device(&path, &number)?, &signature)
         })?;
 
+        // The doubt about a volume group may be dropped below, but its guests are unknown.
+        result.may_have_guests |= kind == SignatureKind::LvmPv && !matches!(outcome, Some(Ok(_)));
         let doubt = match outcome {
             Some(Ok(found)) => {
                 // An installation may have a marker in two file systems.
@@ -129,6 +134,7 @@ pub fn inspect_disk(system: &System, disk: &Disk) -> Result<DiskInspection> {
                 });
                 result.installations.extend(new);
                 result.has_system_volume |= found.has_system_volume;
+                result.may_have_guests |= found.may_have_guests;
 
                 // A root file system names its release; a boot file system is only known as
                 // "Linux".
@@ -190,6 +196,8 @@ fn inspect_ext(device: File) -> io::Result<DiskInspection> {
         marker::collect_installations(&mut file_system, &mut inspection.installations);
     let system_search = operating_system::detect_linux(&mut file_system, &top_level)
         .map(|name| inspection.operating_system = name);
+    inspection.may_have_guests =
+        guest_volumes::are_in_file_system(&mut file_system).unwrap_or(true);
     inspection.doubt = marker_search
         .and(system_search)
         .err()
@@ -211,7 +219,7 @@ fn inspect_fat(device: File) -> io::Result<DiskInspection> {
 }
 
 /// A damaged root volume must not hide the system volume beside it.
-fn inspect_volumes(device: &File) -> io::Result<DiskInspection> {
+pub(super) fn inspect_volumes(device: &File) -> io::Result<DiskInspection> {
     let mut inspection = inspect_root_volume(device).unwrap_or_else(|error| DiskInspection {
         doubt: Some(error.to_string()),
         ..DiskInspection::default()
@@ -220,10 +228,11 @@ fn inspect_volumes(device: &File) -> io::Result<DiskInspection> {
         // A volume that cannot be read may have chunks too.
         inspection.has_system_volume = ext::has_superblock(&mut volume).unwrap_or(true);
     }
+    inspection.may_have_guests = guest_volumes::are_in_volume_group(device).unwrap_or(true);
     Ok(inspection)
 }
 
-/// Looks only for markers. Which disks count as system disks does not depend on what is in LVM.
+/// Looks only for markers: the name of its volume group shows the operating system.
 fn inspect_root_volume(device: &File) -> io::Result<DiskInspection> {
     let mut inspection = DiskInspection::default();
     let Some(mut volume) = LogicalVolume::open(device, ROOT_VOLUME)? else {

@@ -7,6 +7,7 @@ pub mod clear;
 pub mod content;
 pub mod disk_lock;
 pub mod disk_rules;
+mod guest_volumes;
 pub mod inspect;
 pub mod marker;
 pub mod media_check;

@@ -36,7 +36,7 @@ fn chosen_name(disks: &[Disk], filter: &DiskFilter) -> Option<String> {
 
 #[test]
 fn exactly_one_fit_disk_is_chosen_and_two_need_a_pick() {
-    let disks = [disk("sda", 20), disk("sdb", 10), disk("sdc", 30)];
+    let disks = [disk("sda", 20), disk("sdb", 18), disk("sdc", 30)];
     assert_eq!(
         chosen_name(&disks[..1], &picking("")).as_deref(),
         Some("sda")
@@ -55,7 +55,7 @@ fn exactly_one_fit_disk_is_chosen_and_two_need_a_pick() {
     assert_eq!(ErrorClass::of(&error), ErrorClass::Refused);
     let text = error.to_string();
     assert!(
-        text.starts_with("3 disks are fit") && text.contains("  /dev/sdb, 10.7 GB: would do"),
+        text.starts_with("3 disks are fit") && text.contains("  /dev/sdb, 19.3 GB: would do"),
         "{text}"
     );
 }
@@ -686,11 +686,11 @@ fn a_used_or_small_disk_is_passed_over_only_if_that_erases_no_other_system() {
     let smallest = "pick = 'smallest'";
     let with_minimum = "pick = 'smallest'\nmin_gib = 8";
     let with_priority = "pick = 'smallest'\n[role]\npriority = 50";
-    let any_size = "pick = 'smallest'\n[role]\nallow_small_master = true";
+    let full_size = "pick = 'smallest'\n[role]\nallow_small_master = false";
     for (rule, sda, sdb, wanted) in [
-        (any_size, (60, "blank"), (1863, "blank"), "sda"),
-        (any_size, (13, "blank"), (60, "blank"), "sdb"),
-        (smallest, (60, "blank"), (1863, "blank"), "sdb"),
+        (smallest, (60, "blank"), (1863, "blank"), "sda"),
+        (smallest, (13, "blank"), (60, "blank"), "sdb"),
+        (full_size, (60, "blank"), (1863, "blank"), "sdb"),
         (smallest, (500, "Ubuntu"), (500, "blank"), "sdb"),
         ("pick = 'largest'", (500, "Ubuntu"), (500, "blank"), "sdb"),
         ("pick = 'first'", (500, "Ubuntu"), (500, "blank"), "sda"),
@@ -703,7 +703,7 @@ fn a_used_or_small_disk_is_passed_over_only_if_that_erases_no_other_system() {
         (smallest, (13, "blank"), (500, "ours"), "sdb"),
         (smallest, (13, "ours"), (500, "blank"), "sda"),
         (smallest, (13, "blank"), (500, "Ubuntu"), "sda"),
-        (smallest, (13, "blank"), (60, "blank"), "sda"),
+        (full_size, (13, "blank"), (60, "blank"), "sda"),
         (with_minimum, (13, "blank"), (500, "blank"), "sda"),
         (with_priority, (60, "blank"), (500, "blank"), "sda"),
     ] {
@@ -798,5 +798,36 @@ fn a_mirror_gets_exactly_two_disks_of_matching_size() {
             let problem = choice.problem.unwrap();
             assert!(problem.contains(wanted), "{problem}");
         }
+    }
+}
+
+#[test]
+fn a_system_with_guests_is_erased_only_with_consent_and_no_other_disk_in_its_place() {
+    let disks = [partitioned_disk("sda", true), disk("sdb", 20)];
+    let host = DiskInspection {
+        operating_system: Some("Debian 13 on ext4".into()),
+        may_have_guests: true,
+        ..DiskInspection::default()
+    };
+    let inspections = [(disks[0].clone(), host)];
+    let choose = |count: usize, erase_data, may_reinstall| {
+        let inventory = DiskInventory {
+            inspections: &inspections,
+            may_reinstall,
+            ..inventory(&disks[..count])
+        };
+        let filter = DiskFilter {
+            erase_data,
+            ..picking("first")
+        };
+        choose_system_disk(&inventory, &filter)
+    };
+
+    for count in [1, 2] {
+        let refusal = choose(count, false, false).ensure_made().unwrap_err();
+        let reason = "refused, it holds Debian 13 on ext4 and the storage of its guests";
+        assert!(refusal.to_string().contains(reason), "{refusal}");
+        assert_eq!(choose(count, true, false).disks, disks[..1]);
+        assert_eq!(choose(count, false, true).disks, disks[..1]);
     }
 }
