@@ -1,17 +1,17 @@
 //! A stand-in for `vzdump`. As a task of Proxmox VE it logs to stdout, the reason for a failure
 //! included. It sends mail only if an address is given, and then for every job, successful or not.
-//! Unlike the real one it never deletes an archive, does not compress with lzo, and reads a running
+//! Unlike the real one it ignores `vzdump.conf`, does not compress with lzo, and reads a running
 //! container without a snapshot or a pause.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::fs::{self, File};
 use std::io::{BufWriter, Write};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Instant;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use nix::fcntl::{Flock, FlockArg};
 
 use super::vzrestore::SAVED_CONFIG;
@@ -57,6 +57,10 @@ struct BackupJob<'a> {
     mode: &'a str,
     is_compressed: bool,
     is_quiet: bool,
+    /// How many archives of a guest are kept; all if `None`.
+    max_files: Option<usize>,
+    /// The web interface's backups do not prune, and are refused at the limit.
+    may_prune: bool,
     /// The timestamped log of the guest that is being backed up.
     guest_log: String,
 }
@@ -104,12 +108,16 @@ pub fn run(args: &Args) -> Result<u8> {
         .with_context(|| format!("can't open lock on file '{LOCK_FILE}'"))?;
     let _lock = Flock::lock(file, FlockArg::LockExclusive).map_err(|(_, error)| error)?;
 
+    let storage_limit = pvesm::max_files_of(&host, option("storage", "local"));
+    let max_files = options.get("maxfiles").unwrap_or(&storage_limit).parse()?;
     let mut job = BackupJob {
         host: &host,
         directory: &directory,
         mode: option("mode", "snapshot"),
         is_compressed: option("compress", "0") == "gzip",
         is_quiet: is_on("quiet"),
+        max_files: Some(max_files).filter(|count| *count > 0),
+        may_prune: option("remove", "1") == "1",
         guest_log: String::new(),
     };
 
@@ -207,11 +215,23 @@ impl BackupJob<'_> {
             "openvz"
         };
         let started = Instant::now();
-        let name = format!("vzdump-{kind}-{id}-{}", clock::file_timestamp());
+        let prefix = format!("vzdump-{kind}-{id}-");
+        let name = format!("{prefix}{}", clock::file_timestamp());
+        let limit = self.max_files.unwrap_or(usize::MAX);
+        let is_full = !self.may_prune && archives_by_age(self.directory, &prefix)?.len() >= limit;
         let result = match guest.kind {
+            _ if is_full => Err(anyhow::anyhow!(
+                "only {limit} backup(s) allowed - please consider to remove old backup files."
+            )),
             GuestKind::Qemu => self.back_up_vm(&guest, &name),
             GuestKind::OpenVz | GuestKind::Lxc => self.back_up_container(&guest, &name),
         };
+        if result.is_ok() {
+            // The new archive stays even if others are dated later.
+            let mut older = archives_by_age(self.directory, &prefix)?;
+            older.retain(|path| !path.to_string_lossy().contains(&name));
+            remove_archives(older.into_iter().skip(limit - 1))?;
+        }
         self.log(&match &result {
             Ok(()) => format!(
                 "INFO: Finished Backup of VM {id} ({})",
@@ -313,18 +333,59 @@ impl BackupJob<'_> {
 
     /// The archive gets its name only when it is complete.
     fn write_archive(&self, guest: &Guest, archive: &Path) -> Result<()> {
-        let mut partial = archive.with_extension("dat");
+        let partial = archive.with_extension("dat");
         if guest.emulated_disk(self.host).is_some() {
             guest.while_frozen(self.host, || write_vma(self.host, guest, &partial))?;
         } else {
             write_vma(self.host, guest, &partial)?;
         }
         if self.is_compressed {
-            self.host.run("gzip", &["-1", &partial.to_string_lossy()])?;
-            partial.add_extension("gz");
+            let plain = archive.with_extension("tmp");
+            fs::rename(&partial, &plain)?;
+            compress(self.host, "gzip", &plain, &partial)?;
         }
         Ok(fs::rename(&partial, archive)?)
     }
+}
+
+/// Replaces the file `plain` by `partial`, which is the standard output of the compressor `filter`.
+pub fn compress(host: &Host, filter: &str, plain: &Path, partial: &Path) -> Result<()> {
+    let mut command = host.command(filter);
+    let command = command.arg("-1").stdin(File::open(plain)?);
+    let status = command.stdout(File::create(partial)?).status()?;
+    fs::remove_file(plain)?;
+    ensure!(status.success(), "command '{filter}' failed: {status}");
+    Ok(())
+}
+
+/// The archives that have vzdump's own names, the newest first. No others are pruned.
+pub fn archives_by_age(directory: &Path, prefix: &str) -> Result<Vec<PathBuf>> {
+    let mut archives = Vec::new();
+    for entry in fs::read_dir(directory)? {
+        let name = entry?.file_name().to_string_lossy().into_owned();
+        let Some(rest) = name.strip_prefix(prefix) else {
+            continue;
+        };
+        let shape = rest.replace(|c: char| c.is_ascii_digit(), "0");
+        let parts: Vec<&str> = shape.split('.').collect();
+        if let ["0000_00_00-00_00_00", "tar" | "vma", compression @ ..] = &parts[..]
+            && matches!(compression, [] | ["gz" | "lzo" | "zst"])
+        {
+            archives.push(directory.join(name));
+        }
+    }
+    archives.sort_by(|one, other| other.cmp(one));
+    Ok(archives)
+}
+
+/// Removes archives with their logs.
+pub fn remove_archives(archives: impl Iterator<Item = PathBuf>) -> Result<()> {
+    for archive in archives {
+        fs::remove_file(&archive)?;
+        // An archive from elsewhere has no log.
+        let _ = fs::remove_file(archive.with_extension("").with_extension("log"));
+    }
+    Ok(())
 }
 
 /// Writes the guest's configuration and its disks into a new file.

@@ -181,6 +181,13 @@ pub fn create_storage_path(host: &Host, id: &str) -> Result<PathBuf> {
     Ok(path)
 }
 
+/// How many archives of a guest vzdump of 3.2 keeps on a storage, unless it is told otherwise.
+pub fn max_files_of(host: &Host, id: &str) -> String {
+    let config = read_config(host);
+    let limit = config.get(id).and_then(|it| it.values.get("maxfiles"));
+    limit.map_or("1", String::as_str).to_owned()
+}
+
 /// The directory in which a storage keeps the private directories of containers.
 pub fn container_directory(host: &Host, id: &str) -> Result<String> {
     let config = read_config(host);

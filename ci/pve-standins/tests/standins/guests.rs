@@ -188,6 +188,28 @@ fn the_loser_of_two_starts_leaves_the_pid_file_alone() {
 }
 
 #[test]
+fn vzdump_prunes_only_its_own_names_and_only_if_it_may() {
+    cias_host::needs_root!();
+    let root = GuestNode::new();
+    root.stdout_of("vzdump 100 --storage local");
+    let old = ["2020_01_01-00_00_00.vma.gz", "2019_01_01-00_00_00.kept.vma"]
+        .map(|end| root.path(&format!("var/lib/vz/dump/vzdump-qemu-100-{end}")));
+    for path in &old {
+        fs::write(path, "").unwrap();
+    }
+
+    for (options, code, is_kept) in [
+        ("", 0, true),
+        ("--maxfiles 1 --remove 0", 255, true),
+        ("--maxfiles 1", 0, false),
+    ] {
+        let output = root.run(format!("vzdump 100 --storage local {options}").trim_end());
+        assert_eq!(output.status.code(), Some(code), "{options}");
+        assert_eq!([old[0].exists(), old[1].exists()], [is_kept, true]);
+    }
+}
+
+#[test]
 fn vzdump_skips_guests_of_other_nodes_and_mails_only_with_an_address() {
     cias_host::needs_root!();
     let root = GuestNode::new();

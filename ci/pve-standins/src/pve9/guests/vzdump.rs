@@ -17,7 +17,7 @@ use super::{all_local, require_unlocked};
 use crate::args::Args;
 use crate::db::vm::GuestKind;
 use crate::guests::Guest;
-use crate::guests::vzdump::{mail_report, write_vma};
+use crate::guests::vzdump::{archives_by_age, compress, mail_report, remove_archives, write_vma};
 use crate::host::Host;
 use crate::pve9::options::Options;
 use crate::pve9::pvesm::retention_error;
@@ -74,7 +74,7 @@ struct BackupJob<'a> {
     host: &'a Host,
     options: &'a Options,
     directory: PathBuf,
-    /// How many archives of a guest are kept; all if `None`.
+    /// How many archives of a guest are kept beside the protected ones; all if `None`.
     keep_last: Option<usize>,
     /// The timestamped log of the guest that is being backed up.
     guest_log: String,
@@ -161,7 +161,7 @@ impl<'a> BackupJob<'a> {
         let keep_last = retention
             .split(',')
             .find_map(|rule| rule.strip_prefix("keep-last=")?.parse().ok())
-            .filter(|count| *count > 0 && options.text("remove") != "0");
+            .filter(|count| *count > 0);
         Ok(Self {
             host,
             options,
@@ -208,7 +208,9 @@ impl<'a> BackupJob<'a> {
             .directory
             .join(prefix.clone() + &clock::file_timestamp());
 
-        let result = self.archive_guest(&guest, &base);
+        let result = self
+            .require_free_slot(&prefix)
+            .and_then(|()| self.archive_guest(&guest, &base));
         if let Err(error) = &result {
             self.log(&format!("ERROR: Backup of VM {id} failed - {error:#}"));
             self.print(&format!("INFO: Failed at {}", clock::date_and_time()));
@@ -268,28 +270,32 @@ impl<'a> BackupJob<'a> {
         Ok(())
     }
 
-    /// Removes a guest's older archives, with their logs.
-    fn prune(&self, prefix: &str) -> Result<()> {
-        let Some(keep_last) = self.keep_last else {
+    fn unprotected_archives(&self, prefix: &str) -> Result<Vec<PathBuf>> {
+        let mut archives = archives_by_age(&self.directory, prefix)?;
+        archives.retain(|archive| !archive.with_added_extension("protected").exists());
+        Ok(archives)
+    }
+
+    /// A backup that may not prune is refused at the limit.
+    fn require_free_slot(&self, prefix: &str) -> Result<()> {
+        let Some(limit) = self.keep_last else {
             return Ok(());
         };
-        let mut archives = Vec::new();
-        for entry in fs::read_dir(&self.directory)? {
-            let name = entry?.file_name().to_string_lossy().into_owned();
-            let ending = name.rsplit('.').next().unwrap_or_default();
-            if name.starts_with(prefix) && ["gz", "lzo", "tar", "vma", "zst"].contains(&ending) {
-                archives.push(name);
-            }
-        }
-
-        archives.sort();
-        for name in archives.iter().rev().skip(keep_last) {
-            fs::remove_file(self.directory.join(name))?;
-            let base = name.split('.').next().unwrap_or_default();
-            // An archive from elsewhere has no log.
-            let _ = fs::remove_file(self.directory.join(format!("{base}.log")));
-        }
+        ensure!(
+            self.options.text("remove") != "0" || self.unprotected_archives(prefix)?.len() < limit,
+            "There is a max backup limit of {limit} enforced by the target storage or the vzdump \
+             parameters. Either increase the limit or delete old backups."
+        );
         Ok(())
+    }
+
+    fn prune(&self, prefix: &str) -> Result<()> {
+        let archives = self.unprotected_archives(prefix)?;
+        remove_archives(
+            archives
+                .into_iter()
+                .skip(self.keep_last.unwrap_or(usize::MAX)),
+        )
     }
 }
 
@@ -314,11 +320,7 @@ fn write_archive(
     let Some(filter) = filter else {
         return Ok(fs::rename(plain, partial)?);
     };
-    let mut command = host.command(filter);
-    let command = command.arg("-1").stdin(File::open(plain)?);
-    let status = command.stdout(File::create(partial)?).status()?;
-    ensure!(status.success(), "command '{filter}' failed: {status}");
-    Ok(())
+    compress(host, filter, &plain, partial)
 }
 
 /// A mount point is in the archive only if it has `backup=1`.

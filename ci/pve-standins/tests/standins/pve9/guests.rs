@@ -23,9 +23,13 @@ fn a_machine_and_a_container_come_back_from_their_newest_archives() {
         "container",
     );
     let old = "mnt/mfs/a/dump/vzdump-qemu-101-2020_01_01-00_00_00.vma.gz";
-    lab.write("node1", old, "");
+    let protected = old.replace("2020", "2019");
+    for file in [old, &protected, &format!("{protected}.protected")] {
+        lab.write("node1", file, "");
+    }
     run("vzdump -all 1 -storage a_mfs -compress zstd");
     assert!(!lab.path("node1", old).exists(), "keep-last=1");
+    assert!(lab.path("node1", &protected).exists());
 
     let machine = "qmrestore $PWD/mnt/mfs/a/dump/*.vma.zst";
     assert_refused(
