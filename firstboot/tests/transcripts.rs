@@ -189,6 +189,7 @@ fn the_backup_schedule_matches_the_recorded_one() {
         mail: "admin@example.com",
         gateway: schedule::GatewayPresence::Missing,
         storages: schedule::BackupStorages::SHARED,
+        default_retention: schedule::DefaultRetention::default(),
     };
     let mut table = schedule::Crontab::parse(None);
     table.update(&[].into(), &wanted);

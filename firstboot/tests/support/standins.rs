@@ -5,7 +5,7 @@ use std::path::Path;
 
 use cias_host::testing::cluster::{conf, members};
 
-const COMMANDS: [(&str, &str); 11] = [
+const COMMANDS: [(&str, &str); 13] = [
     (
         "hostname",
         "read name < $ROOT/etc/hostname; echo $name > $ROOT/proc/sys/kernel/hostname",
@@ -29,6 +29,21 @@ const COMMANDS: [(&str, &str); 11] = [
          test -e $ROOT/etc/pve/.members || echo '{\"nodename\": \"alone\"}' > $ROOT/etc/pve/.members\n\
          echo '{\"version\": 1, \"ids\": {}}' > $ROOT/etc/pve/.vmlist\n\
          test -L $ROOT/etc/pve/local || /bin/ln -s nodes/alone $ROOT/etc/pve/local",
+    ),
+    (
+        "pvesm",
+        // Proxmox VE 3.2 is told `add ID -type TYPE`, and 9 `add TYPE ID`.
+        "test $1 = add || exit 255\n\
+         exec >> $ROOT/etc/pve/storage.cfg\n\
+         if test $3 = -type; then printf '\\n%s: %s\\n' $4 $2; shift 4; else printf '\\n%s: %s\\n' $2 $3; shift 3; fi\n\
+         while test $# -gt 1; do printf '\\t%s %s\\n' ${1#-} $2; shift 2; done",
+    ),
+    (
+        "pvesh",
+        "test \"$1 $2\" = 'create /cluster/backup' || exit 255\n\
+         exec >> $ROOT/etc/pve/jobs.cfg\n\
+         echo \"vzdump: $4\"; shift 4\n\
+         while test $# -gt 1; do printf '\\t%s %s\\n' ${1#--} \"$2\"; shift 2; done",
     ),
     (
         "ssh",

@@ -36,7 +36,9 @@ pub(super) fn to_text(site: &Site, selection: &PackageSelection) -> String {
         None if has_moosefs => format!(
             "backed up {when} to a_mfs, on the guests' own disks, unless you set backup.storage"
         ),
-        None => "not backed up, unless you set backup.storage".to_owned(),
+        None => format!(
+            "backed up {when} to cias-backup, on each node's system disk, unless you set backup.storage"
+        ),
     };
 
     let mut lines = vec![format!("storage   {storage}\nguests    {backups}\n")];

@@ -281,6 +281,7 @@ fn without_moosefs(lab: &Lab) -> Result<()> {
     rack.wait_until_healthy(3)?;
     for server in &rack.servers {
         server.run("! pgrep mfs && cmp -n 16M /dev/xvdb /dev/zero")?;
+        server.run("grep -qs 'storage cias-backup' /etc/pve/vzdump.cron /etc/pve/jobs.cfg")?;
     }
 
     rack.servers[0].run(&create_guest_command(101, "local", ""))?;

@@ -116,7 +116,7 @@ fn check_moosefs(rack: &Rack) -> Result<()> {
         "mfsgetsclass /mnt/mfs",
         &format!("/mnt/mfs: {}CP", copies(rack)),
     )?;
-    // The trash time that `cias-builder init` writes: an hour.
+    // The trash time of the lab's site.
     master.assert_output(
         "mfsgettrashtime /mnt/mfs 2>&1 | tail -n 1",
         "/mnt/mfs: 3600",
@@ -138,7 +138,7 @@ fn check_storages(rack: &Rack) -> Result<()> {
             Platform::Pve3 => {
                 let schedule = rack.site["backup"]["guests"].as_str().unwrap_or_default();
                 let job = format!(
-                    "{schedule} root vzdump --quiet 1 --mode snapshot --compress gzip --all 1 --storage a_mfs --mailto "
+                    "{schedule} root vzdump --quiet 1 --mode snapshot --compress gzip --all 1 --storage a_mfs --maxfiles 2 --mailto "
                 );
                 server.assert_output("readlink /etc/cron.d/vzdump", "/etc/pve/vzdump.cron")?;
                 server.assert_output("grep -c ' root vzdump ' /etc/pve/vzdump.cron", "1")?;
@@ -149,7 +149,7 @@ fn check_storages(rack: &Rack) -> Result<()> {
                 server.run_expecting(
                     "cat /etc/pve/jobs.cfg",
                     0,
-                    &["mode snapshot", "all 1", "storage a_mfs"],
+                    &["mode snapshot", "all 1", "storage a_mfs", "keep-last=2"],
                 )?;
             }
         }

@@ -18,6 +18,9 @@ pub const DISKLESS_MARKER: &str = "/etc/pve/priv/cias/diskless";
 /// The storage type of a NAS.
 pub const NFS_TYPE: &str = "nfs";
 
+/// As a number of archives to keep, this means all.
+pub const KEEP_ALL: u32 = 0;
+
 /// Properties of a storage: names and values.
 pub type Properties = Vec<(&'static str, String)>;
 
@@ -47,6 +50,16 @@ impl Storage {
     /// The directory, for the types of storage that have one.
     pub fn directory(&self) -> Option<&str> {
         self.properties.get("path").map(String::as_str)
+    }
+
+    /// Where the storage keeps its backups, if it has a directory.
+    pub fn backup_directory(&self) -> Option<String> {
+        let overrides = self.properties.get("content-dirs");
+        let subdirectory = overrides
+            .and_then(|list| list.split(',').find_map(|it| it.strip_prefix("backup=")))
+            .map_or("dump", |it| it.trim_matches('/'));
+        let directory = self.directory()?.trim_end_matches('/');
+        Some(format!("{directory}/{subdirectory}"))
     }
 }
 
@@ -103,13 +116,18 @@ pub trait StorageApi: Sync {
     /// The properties of a directory on `MooseFS` that are set again if they differ.
     fn enforced_properties(&self) -> Properties;
 
-    /// Its properties that are set only once, and are the administrator's from then on.
-    /// `max_backups` is how many archives of each guest it keeps: resetting that would delete
-    /// archives.
-    fn initial_properties(&self, max_backups: u8) -> Properties;
-
-    /// The property by which a manual backup prunes a storage. `vzdump.conf` has its default.
+    /// The property by which a backup prunes a storage, unless its job has the option of that name.
+    /// `vzdump.conf` has its default.
     fn retention_property(&self) -> &'static str;
+
+    /// The value of that property that keeps `count` archives of each guest, or [`KEEP_ALL`].
+    fn retention(&self, count: u32) -> String;
+
+    /// Whether a backup prunes a storage even if nobody has set that property.
+    fn prunes_by_default(&self) -> bool;
+
+    /// Whether pruning spares an archive that is marked as protected.
+    fn has_protected_backups(&self) -> bool;
 
     /// A value of that property that keeps what the `current` one and the `rules` of
     /// `backup.retention` keep. `None` if the current one does.
@@ -151,8 +169,16 @@ impl StorageApi for Pve3Storages {
         Vec::new()
     }
 
-    fn initial_properties(&self, max_backups: u8) -> Properties {
-        vec![(self.retention_property(), max_backups.to_string())]
+    fn retention(&self, count: u32) -> String {
+        count.to_string()
+    }
+
+    fn prunes_by_default(&self) -> bool {
+        true
+    }
+
+    fn has_protected_backups(&self) -> bool {
+        false
     }
 
     fn retention_property(&self) -> &'static str {
@@ -162,8 +188,7 @@ impl StorageApi for Pve3Storages {
     fn raised_retention(&self, current: Option<&str>, rules: &str) -> Option<String> {
         let wanted = *retention_counts(rules).get("keep-last")?;
         let current: u32 = current.unwrap_or("1").parse().ok()?;
-        // 0 keeps all.
-        (current != 0 && current < wanted).then(|| wanted.to_string())
+        (current != KEEP_ALL && current < wanted).then(|| wanted.to_string())
     }
 
     fn extra_content(&self) -> &'static [&'static str] {
@@ -208,11 +233,19 @@ impl StorageApi for Pve9Storages {
         vec![("is_mountpoint", MOOSEFS_MOUNT_POINT.to_owned())]
     }
 
-    fn initial_properties(&self, max_backups: u8) -> Properties {
-        vec![(
-            self.retention_property(),
-            format!("keep-last={max_backups}"),
-        )]
+    fn retention(&self, count: u32) -> String {
+        match count {
+            KEEP_ALL => "keep-all=1".to_owned(),
+            _ => format!("keep-last={count}"),
+        }
+    }
+
+    fn prunes_by_default(&self) -> bool {
+        false
+    }
+
+    fn has_protected_backups(&self) -> bool {
+        true
     }
 
     fn retention_property(&self) -> &'static str {

@@ -24,7 +24,9 @@ use cias_platform::pmxcfs::cias::OWED_BACKUPS_DIR;
 use cias_platform::storage::Storage;
 use cias_status_page::promises::{Problem, PromiseState};
 use cias_storage::backup::archive_names;
+use cias_storage::backup::skipped::{self, MIN_FREE_PERCENT};
 use cias_storage::backup::stop_mode::{covers, enabled_jobs};
+use cias_storage::definitions::config::LOCAL_BACKUP_STORAGE;
 use cias_storage::moosefs::daemon::services_were_stopped;
 use serde::{Deserialize, Serialize};
 
@@ -59,6 +61,9 @@ pub(crate) struct GuestAccount {
     /// The ids of the guest's problems that a node has sent, with that node's name.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     alerts: BTreeSet<String>,
+    /// The Unix time of the last owed backup that was found on a system disk.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    local_backup: Option<u64>,
 }
 
 impl GuestAccount {
@@ -206,12 +211,35 @@ fn check(system: &System, node: &ProbedNode) -> Result<Outcome> {
             problems.extend(found);
             accounts.insert(id, account);
         }
+        problems.extend(search.lack_of_space());
     }
 
     if accounts != recorded && liveness::is_writable(root) {
         pmxcfs::write_shared(&root.path(&record_path(me)), serde_json::to_vec(&accounts)?)?;
     }
     Ok((!jobs.is_empty()).then_some(problems))
+}
+
+/// The ids of the open alerts that `sender` has sent, wherever their guests are now.
+pub(crate) fn alerts_sent_by(root: &Sysroot, sender: &str) -> Result<BTreeSet<String>> {
+    let accounts = accounts_of_all_nodes(root)?.into_iter();
+    let mut ids: BTreeSet<String> = accounts.flat_map(|(_, it)| it.alerts).collect();
+    ids.retain(|id| id.ends_with(&format!("@{sender}")));
+    Ok(ids)
+}
+
+/// The guests that have a backup on a system disk, which the Master cannot list, with its Unix time.
+pub(crate) fn local_backups(root: &Sysroot) -> Result<Vec<(u32, u64)>> {
+    let accounts = accounts_of_all_nodes(root)?.into_iter();
+    Ok(accounts
+        .filter_map(|(id, account)| Some((id, account.local_backup?)))
+        .collect())
+}
+
+fn accounts_of_all_nodes(root: &Sysroot) -> Result<Vec<(u32, GuestAccount)>> {
+    let files = root.try_list_dir(OWED_BACKUPS_DIR)?;
+    let read = |file| root.read_json::<Accounts>(&format!("{OWED_BACKUPS_DIR}/{file}"));
+    Ok(files.into_iter().filter_map(read).flatten().collect())
 }
 
 fn record_path(node: &str) -> String {
@@ -271,6 +299,8 @@ struct BackupSearch<'a> {
     /// The files of each directory that was listed.
     listings: BTreeMap<String, Vec<String>>,
     is_backup_running: Option<bool>,
+    /// The guests whose owed backup was skipped, to spare the system disk.
+    skipped_guests: Vec<String>,
 }
 
 impl<'a> BackupSearch<'a> {
@@ -282,7 +312,17 @@ impl<'a> BackupSearch<'a> {
             utc_now,
             listings: BTreeMap::new(),
             is_backup_running: None,
+            skipped_guests: Vec::new(),
         })
+    }
+
+    /// All skipped guests have one cause and one remedy.
+    fn lack_of_space(&self) -> Option<Problem> {
+        let message = format!(
+            "the backup job has skipped the guests whose archives would leave less than {MIN_FREE_PERCENT} % of the system disk free ({}): set backup.storage to a storage outside the cluster, or free some space",
+            self.skipped_guests.join(", ")
+        );
+        (!self.skipped_guests.is_empty()).then(|| warning("backup:space", message))
     }
 
     fn check_guest(
@@ -306,11 +346,15 @@ impl<'a> BackupSearch<'a> {
         for (storage, schedules) in schedules {
             let mut owing = account.of_storage(storage, &schedules);
             owing.add_due_time(schedules, self.now);
+            let was_owed = owing.owed.is_some();
             if let Some(mut problem) = self.check_storage(kind, id, storage, &mut owing)? {
                 if has_several && storage != DEFAULT_STORAGE {
                     problem.id = format!("{}:{storage}", problem.id);
                 }
                 problems.push(problem);
+            }
+            if storage == LOCAL_BACKUP_STORAGE && was_owed && owing.owed.is_none() {
+                account.local_backup = (owing.since + self.utc_now).checked_sub(self.now);
             }
             storages.insert(storage.to_owned(), owing);
         }
@@ -355,6 +399,12 @@ impl<'a> BackupSearch<'a> {
             return Ok(None);
         }
 
+        let skipped_at = skipped::last_skipped_at(&self.system.root, id).map(seconds_of);
+        if storage == LOCAL_BACKUP_STORAGE && skipped_at.is_some_and(|time| time >= due) {
+            self.skipped_guests.push(id.to_string());
+            return Ok(None);
+        }
+
         let due = format_local_time(due);
         if is_running {
             return Ok(Some(pending(
@@ -395,8 +445,10 @@ impl<'a> BackupSearch<'a> {
         let storages = config::read_storages(&self.system.root)?;
         let storage = storages.get(name);
         let directory = match name {
-            DEFAULT_STORAGE | "local" if storage.is_none() => Some(LOCAL_STORAGE_PATH),
-            _ => storage.and_then(Storage::directory),
+            DEFAULT_STORAGE | "local" if storage.is_none() => {
+                Some(format!("{LOCAL_STORAGE_PATH}/dump"))
+            }
+            _ => storage.and_then(Storage::backup_directory),
         };
 
         if storage.is_some_and(|it| it.kind == PBS_TYPE) {
@@ -405,9 +457,7 @@ impl<'a> BackupSearch<'a> {
             // Only vzdump knows where such a backup goes.
             times.extend(self.logged_backup(id, ""));
         }
-        if let Some(directory) = directory {
-            let subdirectory = storage.and_then(backup_subdirectory).unwrap_or("dump");
-            let dumps = format!("{}/{subdirectory}", directory.trim_end_matches('/'));
+        if let Some(dumps) = directory {
             times.extend(self.logged_backup(id, &format!("'{dumps}/")));
             for archive in archive_names::finished_archives(self.list(&dumps)?, kind, id) {
                 times.extend(archive_names::time_as_utc(archive).map(seconds_of));
@@ -470,12 +520,6 @@ impl<'a> BackupSearch<'a> {
         }
         Ok(&self.listings[directory])
     }
-}
-
-/// Where the storage keeps its backups, if the administrator has chosen that.
-fn backup_subdirectory(storage: &Storage) -> Option<&str> {
-    let mut overrides = storage.properties.get("content-dirs")?.split(',');
-    overrides.find_map(|it| Some(it.strip_prefix("backup=")?.trim_matches('/')))
 }
 
 fn storage_of(job: &JobOptions) -> &str {
@@ -559,6 +603,13 @@ mod tests {
         for _ in 0..2 {
             assert_eq!(run_on("b", ""), "/backup:101@b");
             assert_eq!(run_on("a", ""), "backup:101@b on a/backup:101@b");
+        }
+
+        // Once the sender is removed, the Master reports the end.
+        for (removed, wanted) in [("a", ""), ("b", "backup:101@b")] {
+            crate::alerts::hand_alerts_to_master(&root, removed).unwrap();
+            let of_site = RecordFiles::default().read(&root, Scope::Site).unwrap();
+            assert_eq!(of_site.into_keys().collect::<String>(), wanted);
         }
         assert_eq!(run_on("a", "vzdump-qemu-101-2026_01_16-03_00_00.vma"), "/");
         assert_eq!(run_on("b", ""), "/");
@@ -646,6 +697,69 @@ mod tests {
 
         let as_0_3_0: BTreeMap<u32, StorageAccount> = serde_json::from_str(&record).unwrap();
         assert_eq!(as_0_3_0[&101].owed, Some(1_768_528_800));
+    }
+
+    #[test]
+    fn the_guests_that_were_skipped_for_lack_of_space_are_one_finding() {
+        let skipped = json!({
+            "101": "vzdump-qemu-101-2026_01_16-02_00_01.vma.dat",
+            "102": "vzdump-lxc-102-2026_01_16-02_03_00.tar.dat",
+            "103": "vzdump-qemu-103-2026_01_09-02_00_01.vma.dat",
+        });
+        let tree = Tree::from_text(&format!(
+            "/etc/pve/storage.cfg = dir: cias-backup\\n\tpath /b\n{} = {skipped}\n",
+            skipped::SKIPPED_BACKUPS_FILE
+        ));
+        let runner = Fake::default().prints("date", "2026-01-16T04:00:00Z\n");
+        let system = System::new(tree.root(), &runner);
+        let job = json!({"storage": "cias-backup", "schedule": "02:00"});
+        let job = serde_json::from_value(job).unwrap();
+
+        let mut search = BackupSearch::new(&system).unwrap();
+        let mut problems = Vec::new();
+        for id in [101, 102, 103] {
+            let account = json!({"schedules": ["02:00"], "since": 1_768_478_400});
+            let mut account = serde_json::from_value(account).unwrap();
+            let found = search.check_guest(GuestKind::Vm, id, &[&job], &mut account);
+            problems.extend(found.unwrap());
+        }
+        problems.extend(search.lack_of_space());
+
+        let ids: Vec<&str> = problems.iter().map(|it| it.id.as_str()).collect();
+        assert_eq!(ids, ["backup:103", "backup:space"]);
+        assert!(
+            problems[1]
+                .message
+                .contains("35 % of the system disk free (101, 102)")
+        );
+    }
+
+    #[test]
+    fn a_backup_on_a_system_disk_is_published_for_the_status_page() {
+        let tree = Tree::from_text(&format!(
+            "/etc/pve/storage.cfg = dir: cias-backup\\n\tpath /b\n{OWED_BACKUPS_DIR}/\n"
+        ));
+        let root = tree.root();
+        let runner = Fake::default()
+            .prints("date", "2026-01-16T04:00:00Z\n")
+            .prints("ls", "vzdump-qemu-101-2026_01_16-02_00_00.vma.zst\n");
+        let system = System::new(tree.root(), &runner);
+        let job = json!({"storage": "cias-backup", "schedule": "02:00"});
+        let job = serde_json::from_value(job).unwrap();
+        let account = json!({"schedules": ["02:00"], "since": 1_768_478_400});
+        let mut accounts: Accounts =
+            serde_json::from_value(json!({"101": account, "102": account})).unwrap();
+
+        let mut search = BackupSearch::new(&system).unwrap();
+        for (id, account) in &mut accounts {
+            let found = search.check_guest(GuestKind::Vm, *id, &[&job], account);
+            found.unwrap();
+        }
+        let record = serde_json::to_vec(&accounts).unwrap();
+        std::fs::write(root.path(&record_path("a")), record).unwrap();
+
+        let two_hours_ago = search.utc_now - 2 * 3600;
+        assert_eq!(local_backups(&root).unwrap(), [(101, two_hours_ago)]);
     }
 
     #[test]

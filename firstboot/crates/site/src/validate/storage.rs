@@ -98,11 +98,12 @@ impl SiteValidator<'_> {
         let key = "backup.storage";
         let site = self.site;
         let Some(name) = &site.backup.storage else {
-            let has_job = site.moosefs.enable || self.findings.has_error(key);
-            if site.backup.retention.is_some() && !has_job {
+            // Release 0.5.0 would not start with such a file after `cias upgrade --back`.
+            let takes_retention = site.moosefs.enable || self.findings.has_error(key);
+            if site.backup.retention.is_some() && !takes_retention {
                 self.findings.report_problem(
                     "backup.retention",
-                    "there is no backup job without MooseFS",
+                    "without MooseFS, the job to the system disks keeps two archives",
                     "set backup.storage too",
                 );
             }

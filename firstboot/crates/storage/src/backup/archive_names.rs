@@ -5,6 +5,10 @@ use std::time::SystemTime;
 use cias_gateway::vm::GATEWAY_VM_ID;
 use cias_platform::guests::GuestKind;
 
+/// Stands between the time and the extension of an archive that vzdump must not prune, where
+/// Proxmox VE has no protected backups. It still lists and restores such an archive.
+pub const KEPT_INFIX: &str = "kept.";
+
 /// The gateway VM's newest finished archive. Only uncompressed ones count, because the schedule
 /// makes no others.
 pub(crate) fn newest_gateway_archive(names: &[String]) -> Option<&str> {
@@ -41,6 +45,7 @@ pub fn finished_archives(names: &[String], kind: GuestKind, id: u32) -> Vec<&str
             .strip_prefix(&prefix)
             .and_then(|rest| rest.split_once('.'));
         parts.is_some_and(|(time, extension)| {
+            let extension = extension.strip_prefix(KEPT_INFIX).unwrap_or(extension);
             is_timestamp(time) && extensions.contains(&extension) && !is_in_progress(time)
         })
     };

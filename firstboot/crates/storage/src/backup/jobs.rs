@@ -13,10 +13,13 @@ use cias_host::system::{Sysroot, System};
 use cias_notify::mail;
 use cias_platform::backup_jobs::{self, APPLIED_JOBS_FILE, BackupJobs, JobOptions};
 use cias_platform::pmxcfs::{self, BACKUP_SCHEDULE};
-use cias_platform::storage;
-use cias_site::Site;
+use cias_platform::storage::{self, Pve3Storages, Pve9Storages, StorageApi};
+use cias_site::{BackupConfig, Site};
 
-use super::schedule::{self, BackupStorages, Crontab, GatewayPresence, ScheduleSettings};
+use super::schedule::{
+    self, BackupStorages, Crontab, DefaultRetention, GatewayPresence, ScheduleSettings,
+};
+use crate::definitions::config::{LOCAL_BACKUP_STORAGE, is_same_value};
 use crate::definitions::record::AppliedRecord;
 
 pub(super) const GUESTS_JOB: &str = "cias-guests";
@@ -24,6 +27,13 @@ pub(super) const GATEWAY_JOB: &str = "cias-gateway";
 
 /// The days of cron, from 1 to 7, as a calendar event names them.
 const DAY_NAMES: [&str; 7] = ["mon", "tue", "wed", "thu", "fri", "sat", "sun"];
+
+/// The default of `backup.guests` up to 0.5.0, and since. An upgrade makes this change unasked.
+const DEFAULT_SCHEDULES: [&str; 2] = ["0 2 * * 7", "0 4 * * 7"];
+
+/// The record has a limit that the site file does not name under this prefix. Release 0.5.0 would
+/// otherwise take it off the job, as after `cias upgrade --back`, and the storage has none any more.
+const DEFAULT_LIMIT_PREFIX: &str = "default-";
 
 /// How long one `pvesh` command may take. It loads the whole API, and waits for a cluster lock.
 const PVESH_TIMEOUT: Duration = Duration::from_mins(2);
@@ -64,6 +74,7 @@ pub(crate) struct JobPlan {
     /// The new text of the crontab, if that changes.
     crontab: Option<String>,
     pub(crate) record: AppliedRecord<BackupJobs>,
+    /// In the record's form.
     wanted: BackupJobs,
 }
 
@@ -94,12 +105,12 @@ impl JobPlan {
 
         let mut table = read_table()?;
         let old_text = table.text();
-        table.update(&record.applied, settings);
+        table.update(&from_record(&record.applied), settings);
         Ok(Self {
             actions: Vec::new(),
             crontab: Some(table.text()).filter(|text| *text != old_text),
             record,
-            wanted,
+            wanted: to_record(&Pve3Storages, wanted, settings.backup),
         })
     }
 
@@ -108,10 +119,15 @@ impl JobPlan {
         let record = AppliedRecord::read(root, APPLIED_JOBS_FILE, || Ok(BackupJobs::new()))?;
         let wanted = wanted_jobs_with_ids(settings);
         Ok(Self {
-            actions: plan_actions(&backup_jobs::read(root)?, &record.applied, &wanted),
+            actions: plan_actions(
+                &backup_jobs::read(root)?,
+                &from_record(&record.applied),
+                &wanted,
+                settings.backup,
+            ),
             crontab: None,
             record,
-            wanted,
+            wanted: to_record(&Pve9Storages, wanted, settings.backup),
         })
     }
 
@@ -144,10 +160,35 @@ impl JobPlan {
     }
 }
 
+/// Whether the site file leaves the retention of the job `id` to CIAS.
+fn has_default_limit(id: &str, backup: &BackupConfig) -> bool {
+    id != GUESTS_JOB || backup.retention.is_none()
+}
+
+fn to_record(api: &dyn StorageApi, mut jobs: BackupJobs, backup: &BackupConfig) -> BackupJobs {
+    for (id, job) in &mut jobs {
+        if has_default_limit(id, backup)
+            && let Some((name, limit)) = job.remove_entry(api.retention_property())
+        {
+            job.insert(format!("{DEFAULT_LIMIT_PREFIX}{name}"), limit);
+        }
+    }
+    jobs
+}
+
+fn from_record(record: &BackupJobs) -> BackupJobs {
+    let plain = |(name, value): (&String, &String)| {
+        let name = name.trim_start_matches(DEFAULT_LIMIT_PREFIX);
+        (name.to_owned(), value.clone())
+    };
+    let jobs = record.iter();
+    jobs.map(|(id, job)| (id.clone(), job.iter().map(plain).collect()))
+        .collect()
+}
+
 fn wanted_jobs_with_ids(settings: &ScheduleSettings) -> BackupJobs {
-    let rules = settings.backup.retention.as_deref();
-    let retention = rules.map(|rules| ("prune-backups", rules));
-    wanted_jobs(settings, calendar_event, "zstd", retention)
+    let rules = settings.backup.retention.clone();
+    wanted_jobs(&Pve9Storages, settings, calendar_event, "zstd", rules)
 }
 
 /// Another cluster's `record`, as if `site` had defined its job for the guests. Whatever that job
@@ -161,6 +202,7 @@ pub fn with_guests_job_applied(root: &Sysroot, site: &Site, record: &str) -> Res
             None => GatewayPresence::None,
         },
         storages: BackupStorages::SHARED,
+        default_retention: DefaultRetention::default(),
     };
     let mut applied: BackupJobs =
         serde_json::from_str(record).with_context(|| format!("{APPLIED_JOBS_FILE} is damaged"))?;
@@ -175,13 +217,14 @@ pub fn with_guests_job_applied(root: &Sysroot, site: &Site, record: &str) -> Res
 /// The jobs as the site file describes them. The gateway VM's job exists only while the VM does,
 /// because a job for a missing guest fails on every node.
 pub(super) fn wanted_jobs(
+    api: &dyn StorageApi,
     settings: &ScheduleSettings,
     format_time: fn(&str) -> String,
     compressor: &str,
-    retention: Option<(&str, &str)>,
+    site_retention: Option<String>,
 ) -> BackupJobs {
     let gateway = GATEWAY_VM_ID.to_string();
-    let job = |time: &str, own: &[(&str, &str)]| -> JobOptions {
+    let job = |time: &str, own: &[(&str, &str)], retention: Option<String>| -> JobOptions {
         let schedule = format_time(time);
         let common = [
             ("schedule", schedule.as_str()),
@@ -191,6 +234,7 @@ pub(super) fn wanted_jobs(
         ];
         let all = common.iter().chain(own);
         all.map(|(name, value)| ((*name).to_owned(), (*value).to_owned()))
+            .chain(retention.map(|value| (api.retention_property().to_owned(), value)))
             .collect()
     };
 
@@ -200,12 +244,16 @@ pub(super) fn wanted_jobs(
         ("storage", named_storage.unwrap_or(settings.storages.guests)),
         ("compress", compressor),
     ];
-    guests.extend(retention);
     if settings.gateway != GatewayPresence::None {
         guests.push(("exclude", &gateway));
     }
+    let defaults = settings.default_retention;
+    let retention = site_retention.or(defaults.guests.map(|count| api.retention(count)));
     let mut jobs = BackupJobs::new();
-    jobs.insert(GUESTS_JOB.to_owned(), job(&settings.backup.guests, &guests));
+    jobs.insert(
+        GUESTS_JOB.to_owned(),
+        job(&settings.backup.guests, &guests, retention),
+    );
 
     if settings.gateway == GatewayPresence::Present {
         let own = [
@@ -213,7 +261,11 @@ pub(super) fn wanted_jobs(
             ("storage", settings.storages.gateway),
             ("compress", "0"),
         ];
-        jobs.insert(GATEWAY_JOB.to_owned(), job(&settings.backup.gateway, &own));
+        let retention = defaults.gateway.map(|count| api.retention(count));
+        jobs.insert(
+            GATEWAY_JOB.to_owned(),
+            job(&settings.backup.gateway, &own, retention),
+        );
     }
     jobs
 }
@@ -230,13 +282,20 @@ fn calendar_event(time: &str) -> String {
     event.trim_start().to_owned()
 }
 
-fn plan_actions(found: &BackupJobs, applied: &BackupJobs, wanted: &BackupJobs) -> Vec<JobAction> {
+fn plan_actions(
+    found: &BackupJobs,
+    applied: &BackupJobs,
+    wanted: &BackupJobs,
+    backup: &BackupConfig,
+) -> Vec<JobAction> {
     let mut actions = Vec::new();
     for id in [GUESTS_JOB, GATEWAY_JOB] {
         match (found.get(id), wanted.get(id)) {
             // The administrator has replaced our job.
             (None, Some(wanted)) if found.values().any(|job| has_same_scope(job, wanted)) => {}
-            (job, Some(wanted)) => actions.extend(plan_job(id, job, applied.get(id), wanted)),
+            (job, Some(wanted)) => {
+                actions.extend(plan_job(id, job, applied.get(id), wanted, backup));
+            }
             // A job that an administrator has given other guests or another storage stays.
             (Some(job), None) if applied.get(id).is_some_and(|old| has_same_scope(job, old)) => {
                 actions.push(JobAction::Delete(id));
@@ -254,16 +313,47 @@ pub(super) fn plan_job(
     found: Option<&JobOptions>,
     applied: Option<&JobOptions>,
     wanted: &JobOptions,
+    backup: &BackupConfig,
 ) -> Option<JobAction> {
     let Some(job) = found else {
         let is_new = applied.is_none_or(|old| {
-            old.get("schedule") != wanted.get("schedule")
+            (old.get("schedule") != wanted.get("schedule") && !is_new_default_schedule(old, wanted))
                 || site_storage(wanted).is_some_and(|new| site_storage(old) != Some(new))
         });
         return is_new.then(|| JobAction::Create(id, wanted.clone()));
     };
-    let changes = changed_options(job, applied.unwrap_or(wanted), wanted);
+    let applied = applied.unwrap_or(wanted);
+    let mut changes = changed_options(job, applied, wanted);
+    if is_new_default_schedule(applied, wanted) && job.get("schedule") != applied.get("schedule") {
+        changes.remove("schedule");
+    }
+
+    // A retention that the site file does not name replaces only our own, and only on our storage.
+    if has_default_limit(id, backup) {
+        let is_moved = changes.get("storage").or(job.get("storage")) != wanted.get("storage");
+        for name in [
+            Pve3Storages.retention_property(),
+            Pve9Storages.retention_property(),
+        ] {
+            let is_ours = match applied.get(name) {
+                Some(ours) => is_same_value(job.get(name), ours),
+                None => !job.contains_key(name),
+            };
+            if is_moved || !is_ours {
+                changes.remove(name);
+            }
+        }
+    }
     (!changes.is_empty()).then_some(JobAction::Set(id, changes))
+}
+
+fn is_new_default_schedule(applied: &JobOptions, wanted: &JobOptions) -> bool {
+    let has_schedule = |job: &JobOptions, time: &str| {
+        job.get("schedule")
+            .is_some_and(|it| it == time || *it == calendar_event(time))
+    };
+    let [old, new] = DEFAULT_SCHEDULES;
+    has_schedule(applied, old) && has_schedule(wanted, new)
 }
 
 /// The storage of a wanted or applied job, if it comes from `backup.storage`.
@@ -274,10 +364,29 @@ fn site_storage(job: &JobOptions) -> Option<&String> {
         .filter(|name| !defaults.contains(&name.as_str()))
 }
 
+fn applied_guests_job(root: &Sysroot) -> Result<Option<JobOptions>> {
+    let mut applied: BackupJobs = root.try_read_json(APPLIED_JOBS_FILE)?.unwrap_or_default();
+    Ok(applied.remove(GUESTS_JOB))
+}
+
 /// The value of `backup.storage` that was last applied to the cluster.
 pub(crate) fn applied_backup_storage(root: &Sysroot) -> Result<Option<String>> {
-    let applied: BackupJobs = root.try_read_json(APPLIED_JOBS_FILE)?.unwrap_or_default();
-    Ok(applied.get(GUESTS_JOB).and_then(site_storage).cloned())
+    Ok(applied_guests_job(root)?
+        .as_ref()
+        .and_then(site_storage)
+        .cloned())
+}
+
+/// Whether a site with neither `MooseFS` nor `backup.storage` has our job to the system disks, or
+/// gets it. A cluster that has another job gets none.
+pub(crate) fn wants_local_job(root: &Sysroot, jobs: &[(String, JobOptions)]) -> Result<bool> {
+    let is_local = |job: &JobOptions| {
+        job.get("storage")
+            .is_some_and(|it| it == LOCAL_BACKUP_STORAGE)
+    };
+    // The power may have failed between creating the job and recording it.
+    Ok(applied_guests_job(root)?.is_some_and(|job| is_local(&job))
+        || jobs.iter().all(|(_, job)| is_local(job)))
 }
 
 /// Whether two jobs select their guests in the same way, and write to the same storage.

@@ -11,6 +11,7 @@ pub mod jobs;
 pub mod reserve;
 pub mod schedule;
 pub mod site_storage;
+pub mod skipped;
 pub mod step;
 pub mod stop_mode;
 

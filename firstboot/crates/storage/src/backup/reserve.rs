@@ -16,6 +16,7 @@ use nix::sys::signal::{Signal, killpg};
 use nix::sys::statvfs::statvfs;
 use nix::unistd::Pid;
 
+use super::skipped::{self, MIN_FREE_PERCENT};
 use crate::definitions::config::{LOCAL_BACKUP_DIR, LOCAL_BACKUP_STORAGE};
 use crate::moosefs::mount_point::{MFS_MOUNT_POINT, is_moosefs_mounted};
 
@@ -35,9 +36,15 @@ const MAX_RESERVE_BYTES: u64 = 16 << 30;
 const STOPPED_BACKUP_FILE: &str = "/run/cias/stopped-backup";
 
 pub fn keep_reserve_free(root: &Sysroot) -> Result<()> {
-    if !root.exists(LOCAL_BACKUP_DIR) || has_reserve(root, LOCAL_BACKUP_DIR)? {
+    if !root.exists(LOCAL_BACKUP_DIR) {
         return Ok(());
     }
+    let has_skipped = skipped::skip_guest_if_space_is_short(root, MIN_FREE_PERCENT)?;
+    if has_skipped || has_reserve(root, LOCAL_BACKUP_DIR)? {
+        return Ok(());
+    }
+
+    // An uncompressed archive, such as the gateway VM's, can only be stopped with its whole job.
     let Some((task, name)) = backup_to_stop(root, LOCAL_BACKUP_DIR, |_| true) else {
         return Ok(());
     };

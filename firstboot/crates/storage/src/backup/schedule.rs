@@ -10,6 +10,7 @@ use cias_gateway::vm::GATEWAY_VM_ID;
 use cias_host::files;
 use cias_platform::backup_jobs::{BackupJobs, JobOptions};
 use cias_platform::guests::BACKUP_PROGRAM;
+use cias_platform::storage::Pve3Storages;
 use cias_site::BackupConfig;
 
 use super::jobs::{self, GATEWAY_JOB, GUESTS_JOB, JobAction, has_same_scope};
@@ -60,6 +61,15 @@ pub struct ScheduleSettings<'a> {
     /// What VM 100 is.
     pub gateway: GatewayPresence,
     pub storages: BackupStorages,
+    pub default_retention: DefaultRetention,
+}
+
+/// How many archives of a guest each job keeps, unless `backup.retention` says so. `None` leaves that
+/// to the job's storage.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct DefaultRetention {
+    pub guests: Option<u32>,
+    pub gateway: Option<u32>,
 }
 
 /// Whether the site has a gateway VM.
@@ -78,6 +88,9 @@ const OPTION_ORDER: [&str; 10] = [
     "schedule", "vmid", "quiet", "mode", "compress", "all", "exclude", "storage", "maxfiles",
     "mailto",
 ];
+
+/// The options that the lines of earlier releases may lack.
+const LATER_OPTIONS: [&str; 2] = ["mailto", "maxfiles"];
 
 /// The options of a vzdump line, in their order. `schedule` holds cron's five time fields, and
 /// `vmid` every word that belongs to no option.
@@ -178,7 +191,7 @@ impl Crontab {
     }
 
     /// What a release that kept no record has applied, as far as its lines show. They may lack the
-    /// address for reports, and treat VM 100 as the gateway in every site.
+    /// [`LATER_OPTIONS`], and treat VM 100 as the gateway in every site.
     pub(crate) fn infer_applied(&self, settings: &ScheduleSettings) -> BackupJobs {
         let mut applied = BackupJobs::new();
         for (id, mut job) in wanted_lines(settings) {
@@ -193,9 +206,9 @@ impl Crontab {
             if found.get("exclude") == Some(&GATEWAY_VM_ID.to_string()) {
                 job = with_option(&job, "exclude", &GATEWAY_VM_ID.to_string());
             }
-            if !found.contains_key("mailto") {
-                job.remove("mailto");
-            }
+            job.retain(|name, _| {
+                found.contains_key(name) || !LATER_OPTIONS.contains(&name.as_str())
+            });
             applied.insert(id, job);
         }
         applied
@@ -209,7 +222,7 @@ impl Crontab {
         for id in [GATEWAY_JOB, GUESTS_JOB] {
             let Some(job) = wanted.get(id) else { continue };
             let (index, found) = self.find(&[job, applied.get(id).unwrap_or(job)]).unzip();
-            let action = jobs::plan_job(id, found.as_ref(), applied.get(id), job);
+            let action = jobs::plan_job(id, found.as_ref(), applied.get(id), job, settings.backup);
             if let Some(JobAction::Create(_, options) | JobAction::Set(_, options)) = action {
                 self.edit_line(index, &options);
             }
@@ -264,8 +277,8 @@ impl Crontab {
 
         for (index, job) in self.jobs().collect::<Vec<_>>() {
             let is_unedited = |ours: &&JobOptions| {
-                let is_missing_address = |name| name == "mailto" && !job.contains_key(name);
-                differences(&job, ours).into_iter().all(is_missing_address)
+                let is_missing = |name| LATER_OPTIONS.contains(&name) && !job.contains_key(name);
+                differences(&job, ours).into_iter().all(is_missing)
             };
             if obsolete.iter().any(is_unedited) {
                 self.0[index].clear();
@@ -277,8 +290,7 @@ impl Crontab {
 
 pub(super) fn wanted_lines(settings: &ScheduleSettings) -> BackupJobs {
     let count = settings.backup.kept_count().map(|count| count.to_string());
-    let retention = count.as_deref().map(|count| ("maxfiles", count));
-    jobs::wanted_jobs(settings, str::to_owned, "gzip", retention)
+    jobs::wanted_jobs(&Pve3Storages, settings, str::to_owned, "gzip", count)
 }
 
 fn with_option(job: &JobOptions, name: &str, value: &str) -> JobOptions {

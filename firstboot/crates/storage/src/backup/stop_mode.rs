@@ -29,14 +29,19 @@ impl StopModeJobs {
     }
 }
 
-/// The enabled jobs, each with its id or its file. A pool is replaced by its guests.
-pub fn enabled_jobs(root: &Sysroot) -> Result<Vec<(String, JobOptions)>> {
+/// The cluster's jobs, each with its id or its file.
+pub(crate) fn all_jobs(root: &Sysroot) -> Result<Vec<(String, JobOptions)>> {
     let mut jobs = Vec::from_iter(backup_jobs::read(root)?);
     let crontab = pmxcfs::read_or_empty(root, BACKUP_SCHEDULE)?;
     for job in crontab.lines().filter_map(schedule::job_options) {
         jobs.push((format!("in {BACKUP_SCHEDULE}"), job));
     }
+    Ok(jobs)
+}
 
+/// The enabled jobs. A pool is replaced by its guests.
+pub fn enabled_jobs(root: &Sysroot) -> Result<Vec<(String, JobOptions)>> {
+    let mut jobs = all_jobs(root)?;
     jobs.retain(|(_, job)| job.get("enabled").is_none_or(|enabled| enabled != "0"));
     for (_, job) in &mut jobs {
         if let Some(pool) = job.remove("pool") {

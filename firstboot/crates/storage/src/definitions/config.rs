@@ -4,12 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use cias_host::runner::Command;
 use cias_platform::pmxcfs::STORAGE_CFG;
-use cias_platform::storage::{self, NFS_TYPE, Properties, Storage, StorageApi};
+use cias_platform::storage::{self, KEEP_ALL, NFS_TYPE, Properties, Storage, StorageApi};
 use cias_platform::zfs;
 use cias_site::Site;
 use cias_site::zfs_pool::ZFS_POOL;
 use serde::{Deserialize, Serialize};
 
+use super::limits::{LimitHistory, LimitOwner, OtherLimits};
 use crate::backup::schedule::BackupStorages;
 
 /// The directory that Proxmox VE has on every node.
@@ -22,8 +23,8 @@ const GUEST_STORAGE_DIR: &str = "/mnt/mfs/a";
 /// The content types that every release has given to [`GUEST_STORAGE`].
 const GUEST_STORAGE_CONTENT: &str = "images,iso,vztmpl,backup";
 
-/// The storage for all backups of a diskless cluster. `local` would keep every archive, and takes
-/// none on Proxmox VE 3.2.
+/// The storage for all backups of a cluster that has neither `MooseFS` nor `backup.storage`. `local`
+/// takes none on Proxmox VE 3.2.
 pub const LOCAL_BACKUP_STORAGE: &str = "cias-backup";
 
 /// The directory of [`LOCAL_BACKUP_STORAGE`], on each node's system disk.
@@ -62,9 +63,12 @@ pub struct AppliedStorages {
     /// See [`plan_image_defaults`]. Releases up to 0.3.0 do not know this.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     has_image_defaults: bool,
-    /// The `backup.retention` to which [`plan_retention`] has raised a storage, by its id.
+    /// The `backup.retention` to which [`plan_limits`] has raised a storage, by its id.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     retention: BTreeMap<String, String>,
+    /// By the id of a storage for backups. Releases up to 0.5.0 do not know this.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) limits: BTreeMap<String, LimitOwner>,
 }
 
 impl AppliedStorages {
@@ -88,8 +92,7 @@ impl AppliedStorages {
                 .map(|wanted| (wanted.id.clone(), wanted.as_applied()))
                 .collect(),
             has_gateway,
-            has_image_defaults: false,
-            retention: BTreeMap::new(),
+            ..Self::default()
         }
     }
 
@@ -117,7 +120,7 @@ impl AppliedStorages {
 
 /// The storages of a site: two on `MooseFS`, if the cluster has it, the ZFS pools, and each NAS.
 pub fn wanted_storages(api: &dyn StorageApi, site: &Site, has_moosefs: bool) -> Vec<WantedStorage> {
-    let shared_directory = |id: &str, path: &str, content: &str, max_backups: u8| WantedStorage {
+    let shared_directory = |id: &str, path: &str, content: &str| WantedStorage {
         id: id.to_owned(),
         kind: "dir",
         fixed: vec![("path", path.to_owned())],
@@ -128,24 +131,18 @@ pub fn wanted_storages(api: &dyn StorageApi, site: &Site, has_moosefs: bool) -> 
             vec![("shared", "1".to_owned())],
         ]
         .concat(),
-        initial: api.initial_properties(max_backups),
+        initial: unlimited(api),
     };
 
     let mut wanted = Vec::new();
     if has_moosefs {
-        let mut guests =
-            shared_directory(GUEST_STORAGE, GUEST_STORAGE_DIR, GUEST_STORAGE_CONTENT, 1);
+        let mut guests = shared_directory(GUEST_STORAGE, GUEST_STORAGE_DIR, GUEST_STORAGE_CONTENT);
         // The later content types stay out of the record, or a rollback would remove them.
         let content = [&[GUEST_STORAGE_CONTENT, "rootdir"], api.extra_content()].concat();
         guests.initial.push(("content", content.join(",")));
         guests.initial.extend(api.thin_image_properties());
         wanted.push(guests);
-        wanted.push(shared_directory(
-            "mfs-backup",
-            "/mnt/mfs/backup",
-            "backup",
-            5,
-        ));
+        wanted.push(shared_directory("mfs-backup", "/mnt/mfs/backup", "backup"));
     }
     if site.disks.zfs_pool.is_some() {
         wanted.push(WantedStorage {
@@ -170,14 +167,19 @@ pub fn wanted_storages(api: &dyn StorageApi, site: &Site, has_moosefs: bool) -> 
     wanted
 }
 
-/// What a diskless cluster has instead of the storages on `MooseFS`.
+/// Our jobs have the limit for the archives: see [`super::limits`].
+fn unlimited(api: &dyn StorageApi) -> Properties {
+    vec![(api.retention_property(), api.retention(KEEP_ALL))]
+}
+
+/// What a cluster has for its backups if it lacks the storages on `MooseFS`.
 pub(super) fn local_backup_storage(api: &dyn StorageApi) -> WantedStorage {
     WantedStorage {
         id: LOCAL_BACKUP_STORAGE.to_owned(),
         kind: "dir",
         fixed: vec![("path", LOCAL_BACKUP_DIR.to_owned())],
         changeable: vec![("content", "backup".to_owned())],
-        initial: api.initial_properties(1),
+        initial: unlimited(api),
     }
 }
 
@@ -312,57 +314,75 @@ fn missing_image_defaults(api: &dyn StorageApi, storage: &Storage) -> Properties
     missing
 }
 
-/// Raises the limit of the storage `id` to `backup.retention`, because a manual backup prunes by
-/// that limit. This happens once for each value, and never lowers it: other jobs may rely on it.
-pub(super) fn plan_retention(
+/// Records who owns the limit of each storage for our backups. `target` is that of the guests' job.
+///
+/// A manual backup prunes by a limit that the administrator has given to `target`, so that is raised
+/// to `backup.retention`. This happens once for each value, and never lowers it.
+pub(super) fn plan_limits(
     api: &dyn StorageApi,
     site: &Site,
-    id: &str,
+    target: &str,
     found: &BTreeMap<String, Storage>,
-    vzdump_conf: &str,
+    others: &OtherLimits,
     applied: &AppliedStorages,
     plan: &mut StoragePlan,
 ) {
     let property = api.retention_property();
-    let has_declared_limit = site
-        .storage
-        .iter()
-        .any(|entry| entry.name == id && entry.options.contains_key(property));
-    let Some(rules) = site
-        .backup
-        .retention
-        .as_ref()
-        .filter(|_| !has_declared_limit)
-    else {
-        return;
-    };
+    plan.applied.limits.clone_from(&applied.limits);
 
-    let added = plan.actions.iter().find_map(|action| match action {
-        StorageAction::Add(wanted) if wanted.id == id => Some(&wanted.initial),
-        _ => None,
-    });
-    if added.is_some() || applied.retention.get(id) != Some(rules) {
+    let shared = BackupStorages::SHARED;
+    for id in BTreeSet::from([shared.guests, shared.gateway, LOCAL_BACKUP_STORAGE, target]) {
+        let added = plan.actions.iter().find_map(|action| match action {
+            StorageAction::Add(wanted) if wanted.id == id => Some(&wanted.initial),
+            _ => None,
+        });
         let own_limit = match (added, found.get(id)) {
             (Some(initial), _) => initial
                 .iter()
-                .find(|(name, _)| *name == property)
-                .map(|(_, value)| value),
+                .find_map(|(name, value)| (*name == property).then_some(value)),
             (None, Some(storage)) => storage.properties.get(property),
-            (None, None) => return,
+            (None, None) => {
+                // A storage that is made again by hand is not raised once more.
+                if let Some(rules) = applied.retention.get(id) {
+                    plan.applied.retention.insert(id.to_owned(), rules.clone());
+                }
+                continue;
+            }
         };
-        let default_limit = vzdump_conf
-            .lines()
-            .rev()
-            .find_map(|line| line.strip_prefix(property)?.strip_prefix(':'));
-        let limit = own_limit
-            .map(String::as_str)
-            .or(default_limit.map(str::trim));
-        if let Some(raised) = api.raised_retention(limit, rules) {
+        let limit = own_limit.cloned().or_else(|| others.of_node(api));
+        let history = LimitHistory {
+            id,
+            limit: limit.as_ref(),
+            raised_to: applied.retention.get(id),
+            is_new: added.is_some() || !applied.storages.contains_key(id),
+            has_default_jobs: others.are_default(api, id),
+        };
+        let is_declared = site
+            .storage
+            .iter()
+            .any(|entry| entry.name == id && entry.options.contains_key(property));
+        let owner = match applied.limits.get(id) {
+            _ if is_declared => LimitOwner::Administrator,
+            Some(owner) if added.is_none() => *owner,
+            _ => history.owner(api),
+        };
+        plan.applied.limits.insert(id.to_owned(), owner);
+
+        let Some(rules) = &site.backup.retention else {
+            continue;
+        };
+        if id != target || is_declared {
+            continue;
+        }
+        if owner != LimitOwner::Inherited
+            && (added.is_some() || history.raised_to != Some(rules))
+            && let Some(raised) = api.raised_retention(limit.as_deref(), rules)
+        {
             plan.actions
                 .push(StorageAction::Set(id.to_owned(), vec![(property, raised)]));
         }
+        plan.applied.retention.insert(id.to_owned(), rules.clone());
     }
-    plan.applied.retention.insert(id.to_owned(), rules.clone());
 }
 
 fn plan_properties(
@@ -559,8 +579,8 @@ mod tests {
         assert_eq!(
             all,
             [
-                "add a_mfs -type dir -path /mnt/mfs/a -content images,iso,vztmpl,backup,rootdir -shared 1 -maxfiles 1",
-                "add mfs-backup -type dir -path /mnt/mfs/backup -content backup -shared 1 -maxfiles 5",
+                "add a_mfs -type dir -path /mnt/mfs/a -content images,iso,vztmpl,backup,rootdir -shared 1 -maxfiles 0",
+                "add mfs-backup -type dir -path /mnt/mfs/backup -content backup -shared 1 -maxfiles 0",
                 nas[0],
                 nas[1]
             ]

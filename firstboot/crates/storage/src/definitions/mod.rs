@@ -8,5 +8,6 @@
 //! until the site file changes in that very key.
 
 pub mod config;
+mod limits;
 pub(crate) mod record;
 pub mod step;

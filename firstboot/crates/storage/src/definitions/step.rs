@@ -10,6 +10,7 @@ use cias_cluster::site_file;
 use cias_host::files;
 use cias_host::system::{Sysroot, System};
 use cias_notify::mail;
+use cias_platform::backup_jobs::JobOptions;
 use cias_platform::guests::list::GuestList;
 use cias_platform::pmxcfs::cias::APPLIED_STORAGES;
 use cias_platform::pmxcfs::{self, STORAGE_CFG};
@@ -21,9 +22,13 @@ use cias_state::journal;
 use cias_state::step::{Step, StepFinding};
 
 use super::config::{self, AppliedStorages, StorageAction, StoragePlan};
+use super::limits::{self, LimitOwner, OtherLimits};
 use super::record::AppliedRecord;
-use crate::backup::jobs::JobPlan;
-use crate::backup::schedule::{BackupStorages, GatewayPresence, ScheduleSettings};
+use crate::backup::jobs::{self, JobPlan};
+use crate::backup::schedule::{
+    BackupStorages, DefaultRetention, GatewayPresence, ScheduleSettings,
+};
+use crate::backup::stop_mode::{all_jobs, enabled_jobs};
 use crate::disks::pool;
 use crate::moosefs::detect;
 use crate::moosefs::mount_point::MFS_MOUNT_POINT;
@@ -55,9 +60,9 @@ fn plan_storages(
     let api = storage::of(root);
     let found = defined_storages(root)?;
     let has_moosefs = detect::installed_dialect(root)?.is_some();
-    let is_diskless = is_diskless(root)?;
-    let mut wanted = config::wanted_storages(api, site, has_moosefs && !is_diskless);
-    if is_diskless {
+    let backs_up_locally = backs_up_locally(root, site)?;
+    let mut wanted = config::wanted_storages(api, site, has_moosefs && !backs_up_locally);
+    if backs_up_locally {
         wanted.push(config::local_backup_storage(api));
     }
     if api.local_may_lack_images() {
@@ -90,38 +95,89 @@ fn plan_storages(
         .backup
         .storage
         .as_deref()
-        .unwrap_or(BackupStorages::new(is_diskless).guests);
+        .unwrap_or(BackupStorages::new(backs_up_locally).guests);
     let vzdump_conf = files::read_editable(&root.path(VZDUMP_CONF))?.unwrap_or_default();
-    config::plan_retention(
+    config::plan_limits(
         api,
         site,
         backup_storage,
         &found,
-        &vzdump_conf,
-        &applied,
+        &OtherLimits {
+            vzdump_conf: &vzdump_conf,
+            jobs: &defined_jobs(root)?,
+        },
+        &record.applied,
         &mut plan,
     );
     Ok((record, plan))
 }
 
-/// `None` in a site with neither `MooseFS` nor `backup.storage`, which defines its own jobs.
+/// Whether our jobs write to the system disks, as far as `backup.storage` does not say otherwise.
+fn backs_up_locally(root: &Sysroot, site: &Site) -> Result<bool> {
+    if detect::installed_dialect(root)?.is_some() {
+        return is_diskless(root);
+    }
+    Ok(site.backup.storage.is_none() && jobs::wants_local_job(root, &defined_jobs(root)?)?)
+}
+
+/// `None` in a site with neither `MooseFS` nor `backup.storage` that has jobs of its own.
 fn plan_jobs(root: &Sysroot, site: &Site) -> Result<Option<JobPlan>> {
+    let backs_up_locally = backs_up_locally(root, site)?;
     let gateway = if detect::installed_dialect(root)?.is_some() {
         gateway_presence(root, site)?
-    } else if site.backup.storage.is_some() {
+    } else if site.backup.storage.is_some() || backs_up_locally {
         // Without a storage for its own job, the gateway VM is backed up like any other guest.
         GatewayPresence::None
     } else {
         return Ok(None);
     };
 
+    let storages = BackupStorages::new(backs_up_locally);
+    let (_, plan) = plan_storages(root, site)?;
+    let found = defined_storages(root)?;
+    let limit = |id| limits::job_limit(storage::of(root), id, &plan.applied.limits, &found);
     let settings = ScheduleSettings {
         backup: &site.backup,
         mail: mail::recipient(site),
         gateway,
-        storages: BackupStorages::new(is_diskless(root)?),
+        storages,
+        default_retention: DefaultRetention {
+            guests: limit(site.backup.storage.as_deref().unwrap_or(storages.guests)),
+            gateway: limit(storages.gateway),
+        },
     };
     JobPlan::read(root, &settings, || was_set_up(root)).map(Some)
+}
+
+/// Takes the inherited limits off the storages. Call this once our jobs have theirs.
+fn lift_limits(system: &System) -> Result<()> {
+    let root = &system.root;
+    let record = AppliedRecord::read(root, APPLIED_STORAGES, || Ok(AppliedStorages::default()))?;
+    let mut applied = record.applied.clone();
+    let found = defined_storages(root)?;
+    let jobs = enabled_jobs(root)?;
+    for (id, owner) in &mut applied.limits {
+        if *owner != LimitOwner::Inherited {
+            continue;
+        }
+        if let Some(storage) = found.get(id)
+            && let Some(action) = limits::lift(storage::of(root), id, storage, &jobs)
+        {
+            change_storage(system, &action)?;
+        }
+        *owner = LimitOwner::Jobs;
+    }
+    record.update(root, &applied)
+}
+
+fn change_storage(system: &System, action: &StorageAction) -> Result<()> {
+    for command in action.commands(storage::of(&system.root)) {
+        system
+            .runner
+            .run(&command.timeout(PVESM_TIMEOUT))
+            .with_context(|| action.describe())?;
+    }
+    Ok(())
 }
 
 fn is_diskless(root: &Sysroot) -> Result<bool> {
@@ -182,6 +238,14 @@ fn defined_storages(root: &Sysroot) -> Result<BTreeMap<String, Storage>> {
     })
 }
 
+/// All backup jobs; none before there is a cluster, when this step is only planned.
+fn defined_jobs(root: &Sysroot) -> Result<Vec<(String, JobOptions)>> {
+    if !pmxcfs::is_mounted(root) {
+        return Ok(Vec::new());
+    }
+    all_jobs(root)
+}
+
 /// What is at [`DUMP_LINK`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum DumpLinkState {
@@ -240,6 +304,11 @@ impl Step for DefineStorages {
             todo.extend(record.todo(&plan.applied));
         }
         todo.extend(plan_jobs(root, &self.site)?.iter().flat_map(JobPlan::todo));
+        for (id, owner) in &plan.applied.limits {
+            if *owner == LimitOwner::Inherited {
+                todo.push(format!("leave the pruning of {id} to the backup jobs"));
+            }
+        }
         match dump_link_state(root)? {
             DumpLinkState::Correct => {}
             DumpLinkState::NeedsLink => todo.push(format!("link {DUMP_LINK} to {DUMP_TARGET}")),
@@ -257,19 +326,15 @@ impl Step for DefineStorages {
         create_records(root, &self.site)?;
 
         let (record, plan) = plan_storages(root, &self.site)?;
-        for action in plan.actions {
-            for command in action.commands(storage::of(root)) {
-                system
-                    .runner
-                    .run(&command.timeout(PVESM_TIMEOUT))
-                    .with_context(|| action.describe())?;
-            }
+        for action in &plan.actions {
+            change_storage(system, action)?;
         }
         record.update(root, &plan.applied)?;
 
         if let Some(jobs) = plan_jobs(root, &self.site)? {
             jobs.apply(system)?;
         }
+        lift_limits(system)?;
 
         if dump_link_state(root)? == DumpLinkState::NeedsLink {
             files::create_dir(&root.path("/mnt/mfs/backup/dump"), 0o755)?;
@@ -376,7 +441,7 @@ mod tests {
             [
                 "pvesm add dir a_mfs -path /mnt/mfs/a \
                  -content images,iso,vztmpl,backup,rootdir,import,snippets \
-                 -is_mountpoint /mnt/mfs -shared 1 -prune-backups keep-last=1 -preallocation off",
+                 -is_mountpoint /mnt/mfs -shared 1 -prune-backups keep-all=1 -preallocation off",
                 "pvesm set mfs-backup -is_mountpoint /mnt/mfs",
                 "pvesm add nfs nas-1 -server 10.253.1.1 -export /nas-1 -content backup,iso,vztmpl \
                  -disable 1",
@@ -457,7 +522,8 @@ mod tests {
         let site = storages().site;
         let root = tree.root();
         let list = root.path("/etc/pve/.vmlist");
-        let own = "0 3 * * 7 root vzdump --all 1 --exclude 100 --storage a_mfs --mailto me\n";
+        let own = "0 3 * * 7 root vzdump --all 1 --exclude 100 --storage a_mfs --maxfiles 3 \
+                   --mailto me\n";
         std::fs::write(root.path(BACKUP_SCHEDULE), own).unwrap();
         let whole = std::fs::read_to_string(&list).unwrap();
         for (text, is_due, lines) in [
@@ -650,8 +716,31 @@ mod tests {
     }
 
     #[test]
-    fn without_moosefs_only_the_nas_is_defined() {
+    fn a_site_without_moosefs_backs_up_to_the_system_disks_until_it_names_a_storage() {
         let tree = node();
+        let root = tree.root();
+        std::fs::write(root.path("/var/lib/dpkg/status"), "").unwrap();
+        let mut step = storages();
+        let mut job_after = |storage: Option<&str>| {
+            step.site.backup.storage = storage.map(str::to_owned);
+            converge(&tree, &step);
+            let jobs = enabled_jobs(&root).unwrap();
+            let [(_, job)] = &jobs[..] else {
+                panic!("{jobs:?}")
+            };
+            let limit = &defined_storages(&root).unwrap()[&job["storage"]].properties["maxfiles"];
+            format!("{} {} {limit}", job["storage"], job["maxfiles"])
+        };
+
+        assert_eq!(job_after(None), "cias-backup 2 0");
+        assert_eq!(job_after(Some("nas-1")), "nas-1 2 0");
+        assert_eq!(job_after(None), "nas-1 2 0");
+    }
+
+    #[test]
+    fn a_site_without_moosefs_that_has_a_job_gets_no_other() {
+        let own = "0 3 * * 7 root vzdump 101 --storage own\n";
+        let tree = node_with(&format!("{BACKUP_SCHEDULE} = {own}"));
         std::fs::write(tree.root().path("/var/lib/dpkg/status"), "").unwrap();
         let fake = pvesm(&tree);
         let system = fake.on(tree.root());
@@ -661,7 +750,8 @@ mod tests {
             ["define the storage nas-1 (nfs, server 10.253.1.1, export /nas-1)"]
         );
         storages().apply(&system).unwrap();
-        assert!(!system.root.exists(BACKUP_SCHEDULE) && !system.root.exists(DUMP_LINK));
+        assert_eq!(system.root.read_text(BACKUP_SCHEDULE).unwrap(), own);
+        assert!(!system.root.exists(DUMP_LINK));
     }
 
     #[test]
@@ -670,10 +760,7 @@ mod tests {
         let fake = Fake::default();
         let system = fake.on(tree.root());
         let todo = storages().check(&system).unwrap().todo;
-        assert_eq!(
-            todo,
-            ["define the storage nas-1 (nfs, server 10.253.1.1, export /nas-1)"]
-        );
+        assert_eq!(todo.len(), 3, "the NAS, cias-backup and its job: {todo:?}");
         assert_eq!(
             ErrorClass::of(&storages().apply(&system).unwrap_err()),
             ErrorClass::TryLater
@@ -698,7 +785,7 @@ mod tests {
             found.keys().collect::<Vec<_>>(),
             ["cias-backup", "nas-1", "own"]
         );
-        assert_eq!(found["cias-backup"].properties["maxfiles"], "1");
+        assert_eq!(found["cias-backup"].properties["maxfiles"], "0");
 
         files::remove(&root.path(storage::DISKLESS_MARKER)).unwrap();
         assert_eq!(converge(), [0, 1, 1]);
@@ -731,6 +818,108 @@ mod tests {
         );
     }
 
+    /// A cluster as 0.5.0 has set it up, whose `a_mfs` has this limit.
+    fn cluster_of_0_5_0(limit: &str) -> Tree {
+        let tree = set_up_cluster(true);
+        let path = "\n\tpath /mnt/mfs/a";
+        edit(
+            &tree,
+            STORAGE_CFG,
+            &format!("maxfiles 0{path}"),
+            &format!("maxfiles X{path}"),
+        );
+        edit(&tree, STORAGE_CFG, "maxfiles 0", "maxfiles 5");
+        edit(
+            &tree,
+            STORAGE_CFG,
+            "maxfiles X",
+            &format!("maxfiles {limit}"),
+        );
+        for count in [2, 5] {
+            edit(&tree, BACKUP_SCHEDULE, &format!(" --maxfiles {count}"), "");
+        }
+        rewrite_records_as_0_5_0(&tree);
+        tree
+    }
+
+    fn rewrite_records_as_0_5_0(tree: &Tree) {
+        for count in [2, 5] {
+            let limit = format!(r#""default-maxfiles":"{count}","#);
+            edit(tree, APPLIED_JOBS_FILE, &limit, "");
+        }
+        let owners = r#","limits":{"a_mfs":"jobs","mfs-backup":"jobs"}"#;
+        edit(tree, APPLIED_STORAGES, owners, "");
+    }
+
+    #[test]
+    fn the_jobs_keep_their_limits_on_the_way_back_to_0_5_0_and_forth() {
+        let tree = set_up_cluster(true);
+        let records = || [APPLIED_JOBS_FILE, APPLIED_STORAGES].map(|it| tree.root().read_text(it));
+        let before = records().map(Result::unwrap);
+        // That release takes an option off a job if the record has it and the site file does not.
+        assert!(!before[0].contains(r#""maxfiles""#), "{}", before[0]);
+
+        rewrite_records_as_0_5_0(&tree);
+        converge(&tree, &storages());
+        assert_eq!(limits(&tree), "5 2 / 0 0");
+        assert_eq!(records().map(Result::unwrap), before);
+    }
+
+    /// The limit of each job, and after a slash that of `a_mfs` and of `mfs-backup`.
+    fn limits(tree: &Tree) -> String {
+        let jobs = enabled_jobs(&tree.root()).unwrap();
+        let of_jobs = jobs
+            .iter()
+            .map(|(_, job)| job.get("maxfiles").map_or("-", String::as_str));
+        let found = defined_storages(&tree.root()).unwrap();
+        let [guests, gateway] = ["a_mfs", "mfs-backup"].map(|id| &found[id].properties["maxfiles"]);
+        format!(
+            "{} / {guests} {gateway}",
+            of_jobs.collect::<Vec<_>>().join(" ")
+        )
+    }
+
+    #[test]
+    fn an_upgrade_moves_only_our_own_limits_to_the_jobs_and_never_keeps_fewer_archives() {
+        assert_eq!(limits(&set_up_cluster(true)), "5 2 / 0 0");
+
+        let second_job = "0 1 * * 3 root vzdump 101 --storage a_mfs\n0 2 * * 1 ";
+        for (limit, from, to, wanted) in [
+            ("1", "", "", "5 2 / 0 0"),
+            ("9", "", "", "5 - / 9 0"),
+            ("0", "", "", "5 - / 0 0"),
+            ("1", "a_mfs", "a_mfs --maxfiles 9", "5 9 / 0 0"),
+            ("1", "a_mfs", "nas-1", "5 - / 0 0"),
+            ("1", "0 2 * * 1 ", second_job, "- 5 2 / 2 0"),
+        ] {
+            let tree = cluster_of_0_5_0(limit);
+            edit(&tree, BACKUP_SCHEDULE, from, to);
+            converge(&tree, &storages());
+            assert_eq!(limits(&tree), wanted, "{limit} {to}");
+        }
+    }
+
+    #[test]
+    fn an_upgrade_that_is_interrupted_leaves_no_job_without_a_limit() {
+        for (storage, wanted) in [("a_mfs", "5 2 / 1 5"), ("mfs-backup", "5 2 / 0 5")] {
+            let tree = cluster_of_0_5_0("1");
+            let failing = pvesm(&tree).fails(&format!("pvesm set {storage}"), 255, "");
+            storages().apply(&failing.on(tree.root())).unwrap_err();
+            assert_eq!(limits(&tree), wanted);
+
+            converge(&tree, &storages());
+            assert_eq!(limits(&tree), "5 2 / 0 0");
+        }
+    }
+
+    #[test]
+    fn a_limit_that_the_administrator_gives_a_storage_later_replaces_that_of_our_job() {
+        let tree = set_up_cluster(true);
+        edit(&tree, STORAGE_CFG, "maxfiles 0", "maxfiles 9");
+        converge(&tree, &storages());
+        assert_eq!(limits(&tree), "- - / 9 9");
+    }
+
     #[test]
     fn the_backup_storage_follows_the_retention_unless_the_administrator_has_set_a_limit() {
         let tree = node();
@@ -750,12 +939,12 @@ mod tests {
                 .cloned()
                 .unwrap_or_default()
         };
-        assert_eq!(limit_after("a_mfs", 7, ""), "7");
+        assert_eq!(limit_after("a_mfs", 7, ""), "0");
 
         let edited = root
             .read_text(STORAGE_CFG)
             .unwrap()
-            .replace("maxfiles 7", "maxfiles 2");
+            .replace("maxfiles 0", "maxfiles 2");
         std::fs::write(root.path(STORAGE_CFG), edited + "dir: usb\n\tmaxfiles 3\n").unwrap();
         assert_eq!(limit_after("a_mfs", 7, ""), "2");
         assert_eq!(limit_after("a_mfs", 8, ""), "8");

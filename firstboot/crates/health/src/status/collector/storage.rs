@@ -27,6 +27,7 @@ use cias_storage::moosefs::full;
 
 use super::{Source, ViewerWatch, is_serving_master};
 use crate::cache::{self, IDLE_MAX_AGE};
+use crate::probes::backups::local_backups;
 
 const VIEWED_BACKUPS_INTERVAL: Duration = Duration::from_mins(1);
 
@@ -106,6 +107,9 @@ impl Source for Backups {
                     note_backup(&mut newest, id, clock::from_unix(time));
                 }
             }
+        }
+        for (id, time) in local_backups(root)? {
+            note_backup(&mut newest, id, clock::from_unix(time));
         }
         Reading::now(BackupsReading(newest)).publish(root)
     }

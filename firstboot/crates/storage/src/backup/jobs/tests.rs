@@ -36,6 +36,7 @@ impl Cluster {
             mail: "root@example.com",
             gateway,
             storages: BackupStorages::SHARED,
+            default_retention: DefaultRetention::default(),
         };
 
         let runner = Pve9Fake::default();

@@ -11,7 +11,8 @@ type SiteKeys = (&'static str, &'static str, GatewayPresence);
 const USUAL: SiteKeys = ("0 2 * * 7", "admin@example.com", Missing);
 const WITH_VM: SiteKeys = (USUAL.0, USUAL.1, Present);
 const NO_GATEWAY: SiteKeys = (USUAL.0, USUAL.1, GatewayPresence::None);
-const LATER: SiteKeys = ("0 4 * * 7", USUAL.1, Missing);
+const NEW_DEFAULT: SiteKeys = ("0 4 * * 7", USUAL.1, Missing);
+const LATER: SiteKeys = ("0 6 * * 7", USUAL.1, Missing);
 const NEW_MAIL: SiteKeys = (USUAL.0, "ops@example.com", Missing);
 
 fn with_settings<T>(
@@ -28,6 +29,7 @@ fn with_settings<T>(
         mail,
         gateway,
         storages: BackupStorages::SHARED,
+        default_retention: DefaultRetention::default(),
     })
 }
 
@@ -73,7 +75,7 @@ fn a_changed_key_sets_only_its_own_option() {
         .replace("100", "100,205")
         .replace("0 2", "0 3");
     for (new, from, to) in [
-        (LATER, "0 3", "0 4"),
+        (LATER, "0 3", "0 6"),
         (NEW_MAIL, "admin", "ops"),
         (NO_GATEWAY, "100,205", "205"),
     ] {
@@ -86,7 +88,7 @@ fn only_a_new_schedule_brings_a_deleted_job_back() {
     assert_eq!(updated("", Some(USUAL), NEW_MAIL), "");
     assert_eq!(
         updated("# mine", Some(USUAL), LATER),
-        format!("# mine\n{}", GUESTS.replace("0 2", "0 4"))
+        format!("# mine\n{}", GUESTS.replace("0 2", "0 6"))
     );
 }
 
@@ -178,4 +180,13 @@ fn the_line_follows_the_sites_storage_and_retention_there_and_back() {
         table.update(&wanted_lines(&named), usual);
         assert_eq!(table.text(), text);
     });
+}
+
+#[test]
+fn the_new_default_schedule_moves_only_a_job_that_still_has_the_old_one() {
+    let edited = GUESTS.replace("0 2", "0 3");
+    let moved = GUESTS.replace("0 2", "0 4");
+    for (text, wanted) in [(GUESTS, &*moved), (&edited, &edited), ("", "")] {
+        assert_eq!(updated(text, Some(USUAL), NEW_DEFAULT), wanted);
+    }
 }
