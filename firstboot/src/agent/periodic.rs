@@ -13,6 +13,7 @@ use cias_guests::gateway::{duties, expiry, monitor};
 use cias_guests::ha::storage_outage::HaRestarter;
 use cias_guests::ha::{dead_mount, ha_resources};
 use cias_guests::outlook;
+use cias_guests::restore::reused_ids::{REUSED_ID_CHECK_INTERVAL, ReusedIdWatcher};
 use cias_health::status::{NodeStatus, OverallState};
 use cias_host::files;
 use cias_host::runner::{CancelToken, Command, Runner};
@@ -23,8 +24,8 @@ use cias_master::keepalived::hidden_vip;
 use cias_operations::evacuation::stopped_guests;
 use cias_operations::watch::Watcher;
 use cias_platform::cluster::database::DATABASE_WAL;
-use cias_platform::cluster::liveness;
 use cias_platform::cluster::snapshot::PmxcfsSnapshot;
+use cias_platform::cluster::{ha_fencing, liveness};
 use cias_platform::network::pve_firewall;
 use cias_platform::programs::quiet_runner;
 use cias_platform::{apt, fencing, pmxcfs, zfs};
@@ -47,7 +48,7 @@ use cias_storage::backup::reserve::{
 use cias_storage::ceph::noout::{self, NooutKeeper};
 use cias_storage::ceph::removal::cancel_drain_after_maintenance;
 use cias_storage::ceph::setup::{self, CephSetup};
-use cias_storage::moosefs::{CHUNKSERVER_PORT, open_mounts};
+use cias_storage::moosefs::{CHUNKSERVER_PORT, key_rounds, open_mounts};
 use cias_storage::zfs_root::esp;
 
 use super::backoff::Backoff;
@@ -143,16 +144,12 @@ pub(crate) fn start(root: &Sysroot) {
     spawn_periodic(root, PEER_REFRESH_INTERVAL, publish_snippets);
     spawn_periodic(root, CATCH_UP_INTERVAL, catch_up_with_cluster);
     spawn_periodic(root, network::CHECK_INTERVAL, network::apply_due_settings);
-    spawn_periodic(root, RESERVE_CHECK_INTERVAL, keep_reserve_free);
-    spawn_periodic(
-        root,
-        RESERVE_CHECK_INTERVAL,
-        backup::container_copy::stop_if_space_is_short,
-    );
-    let was_short = Cell::new(false);
-    spawn_periodic(root, SHARED_RESERVE_CHECK_INTERVAL, move |root| {
-        keep_shared_reserve_free(root, &was_short)
+    spawn_periodic(root, network::CHECK_INTERVAL, network::find_node_guests);
+    let guest_filter_facts = RefCell::default();
+    spawn_periodic(root, network::ADMISSION_INTERVAL, move |root| {
+        network::follow_guest_ports(root, &mut guest_filter_facts.borrow_mut())
     });
+    start_for_backups(root);
     let disk_watcher = RefCell::new(DiskWatcher::default());
     spawn_periodic(root, DISK_CHECK_INTERVAL, move |root| {
         disk_watcher.borrow_mut().check(root)
@@ -161,6 +158,9 @@ pub(crate) fn start(root: &Sysroot) {
     if !fencing::of(root).fences_guests() {
         spawn_periodic(root, HA_CHECK_INTERVAL, update_ha_resources);
         spawn_periodic(root, HA_CHECK_INTERVAL, mail_ha_reset);
+        spawn_periodic(root, HA_CHECK_INTERVAL, |root| {
+            ha_fencing::start_after_interruption(&System::new(root.clone(), &quiet_runner()))
+        });
         spawn_periodic(
             root,
             HA_CHECK_INTERVAL,
@@ -200,6 +200,29 @@ pub(crate) fn start(root: &Sysroot) {
                 run_subcommand(&["watch", watcher.name()])
             });
         }
+    }
+}
+
+/// Keeps backups from filling a disk, and from pruning a destroyed guest's last archive.
+fn start_for_backups(root: &Sysroot) {
+    spawn_periodic(root, RESERVE_CHECK_INTERVAL, keep_reserve_free);
+    spawn_periodic(
+        root,
+        RESERVE_CHECK_INTERVAL,
+        backup::container_copy::stop_if_space_is_short,
+    );
+    let was_short = Cell::new(false);
+    spawn_periodic(root, SHARED_RESERVE_CHECK_INTERVAL, move |root| {
+        keep_shared_reserve_free(root, &was_short)
+    });
+
+    if root.is_real() {
+        let watcher = RefCell::new(ReusedIdWatcher::default());
+        spawn_periodic(root, REUSED_ID_CHECK_INTERVAL, move |root| {
+            let runner = quiet_runner();
+            let system = System::new(root.clone(), &runner);
+            watcher.borrow_mut().check(&system)
+        });
     }
 }
 
@@ -368,6 +391,12 @@ pub(crate) fn start_for_storage(root: &Sysroot, site: &Site) {
     spawn_periodic(root, OPEN_MOUNT_CHECK_INTERVAL, |root| {
         open_mounts::publish(root, &journal::read_identity(root)?.name)
     });
+    if SharedStorage::of(root, site).has_moosefs() {
+        spawn_periodic(root, key_rounds::ROUND_INTERVAL, |root| {
+            let site = cias_site::installed::load(root)?;
+            key_rounds::take_part(root, &site, &journal::read_identity(root)?.name)
+        });
+    }
     if site.moosefs.is_closed() {
         let known = RefCell::default();
         spawn_periodic(root, network::ADMISSION_INTERVAL, move |root| {

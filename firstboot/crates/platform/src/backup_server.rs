@@ -43,6 +43,13 @@ impl ServerBackup {
     pub fn print_config(&self) -> Command {
         Command::new("pvesm").arg("extractconfig").arg(&self.volume)
     }
+
+    /// The command that exempts this backup from pruning, also by the server's own jobs.
+    pub fn protect(&self) -> Command {
+        let storage = self.volume.split(':').next().unwrap_or_default();
+        let path = format!("/nodes/localhost/storage/{storage}/content/{}", self.volume);
+        Command::new("pvesh").args(["set", &path, "--protected", "1"])
+    }
 }
 
 /// The finished backups on `storage`.

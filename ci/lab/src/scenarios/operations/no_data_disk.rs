@@ -18,6 +18,13 @@ const OVERSIZED_BACKUP: &str = r#"mkdir -p /var/lib/vz/cias-backup/dump && cd /v
     setsid -w bash -c 'exec -a "$(printf "task UPID:n:%X:1:%X:vzdump::root@pam:" $$ $started)" sleep 90'
     code=$?; rm large.dat; exit $code"#;
 
+/// Backs the guest 150 up while 30 % of the system disk is free, with a `gzip` that does not get done.
+const BACKUP_BELOW_LIMIT: &str = r#"cd /root && cp /bin/gzip .
+    printf '#!/bin/bash\nexec /root/gzip < <(sleep 90 2>/dev/null)\n' >slow && chmod +x slow
+    fallocate -l $(( $(stat -f -c '(%a - %b * 3 / 10) * %S' /var/lib/vz) )) /var/lib/vz/large
+    unshare -m sh -c "mount --bind slow /bin/gzip && vzdump 150 -storage cias-backup -compress gzip"
+    code=$?; rm gzip slow /var/lib/vz/large; exit $code"#;
+
 pub(crate) fn run(lab: &Lab) -> Result<()> {
     let net = LabNetwork::new()?;
     let mut rack = Rack::new(lab, &net, "no-data-disk")?;
@@ -49,6 +56,8 @@ fn check_without_storage(rack: &Rack) -> Result<()> {
     rack.servers[1].run_expecting(OVERSIZED_BACKUP, 128 + 15, &[])?;
     rack.wait_for_mail(&["stopped before it filled the system disk"])?;
 
+    check_which_archives_stay(rack)?;
+
     rack.import_gateway()?;
     rack.servers[0].run(&format!(
         "! grep /mnt/mfs /etc/pve/storage.cfg && [ $({PRINT_JOBS} | grep -c 'storage cias-backup') = 2 ]"
@@ -61,6 +70,43 @@ fn check_without_storage(rack: &Rack) -> Result<()> {
     rack.wait_until_joined(3)?;
     rack.wait_on_each("cias check-master")?;
     rack.note("each node has the gateway VM's backup");
+    Ok(())
+}
+
+/// A guest is backed up and destroyed, and another takes its id at once.
+fn check_which_archives_stay(rack: &Rack) -> Result<()> {
+    let server = &rack.servers[1];
+    let create = |name: &str| {
+        format!(
+            "mkdir -p /var/lib/vz/images/150 && echo {name} >/var/lib/vz/images/150/vm-150-disk-1.raw \
+             && printf 'name: {name}\\nvirtio0: local:150/vm-150-disk-1.raw\\n' >/etc/pve/local/qemu-server/150.conf"
+        )
+    };
+    // An archive's name has whole seconds.
+    let by_hand = "sleep 1 && vzdump 150 -storage cias-backup";
+    let as_job = format!("{by_hand} -$({PRINT_JOBS} | grep -oE '(maxfiles|prune-backups) [^ ]+')");
+    let dump = "/var/lib/vz/cias-backup/dump";
+    let guests = format!(
+        "for file in {dump}/*-150-*.vma; do vma config $file; done | sed -n 's/^name: //p' | xargs"
+    );
+
+    server.run(&format!("{} && {as_job}", create("old")))?;
+    server.run(&format!("qm destroy 150 && {} && {as_job}", create("new")))?;
+    rack.wait_on(1, &format!("ls {dump} | grep -E 'kept|protected'"))?;
+    server.run(&format!("{as_job} && {as_job}"))?;
+    server.assert_output(&guests, "old new new")?;
+    server.run(by_hand)?;
+    server.assert_output(&guests, "old new new new")?;
+    rack.note("the job keeps two archives and the destroyed guest's last, and a manual backup prunes none");
+
+    server.run_expecting(
+        BACKUP_BELOW_LIMIT,
+        255,
+        &["Backup of VM 150 failed", "SIGTERM"],
+    )?;
+    rack.wait_on(1, "grep 150 /var/lib/cias/skipped-backups.json")?;
+    server.assert_output(&guests, "old new new new")?;
+    server.run("qm destroy 150")?;
     Ok(())
 }
 

@@ -267,7 +267,7 @@ impl ArchiveChooser<'_> {
                 let archive = self.read_and_match(path)?;
                 // A restore from a backup server verifies each chunk by itself.
                 if self.guest.kind == GuestKind::Vm && ServerBackup::parse(path).is_none() {
-                    let verify = vma::verify(path).timeout(self.read_timeout(path));
+                    let verify = vma::verify(path).timeout(read_timeout(&self.system.root, path));
                     self.system
                         .runner
                         .run(&verify)
@@ -330,38 +330,11 @@ impl ArchiveChooser<'_> {
         Err(ErrorClass::Refused.error(rejected.join("; ")))
     }
 
-    fn read_timeout(&self, path: &str) -> Duration {
-        let size = self
-            .system
-            .root
-            .path(path)
-            .metadata()
-            .map_or(0, |file| file.len());
-        // A compressed archive may hold terabytes of empty blocks.
-        Duration::from_mins(15) + Duration::from_secs(size / MIN_READ_RATE)
-    }
-
     /// Reads the configuration in an archive, and checks that it is the guest's. For a container
     /// `tar` reads the whole archive, which also verifies it.
     fn read_and_match(&self, path: &str) -> Result<BackupArchive> {
         let GuestConfig { kind, id, .. } = self.guest;
-        let extract = |member| {
-            Command::new("tar")
-                .args(["-x", "-O", "-f", path, member])
-                .timeout(self.read_timeout(path))
-        };
-        let read = match (ServerBackup::parse(path), kind) {
-            (Some(on_server), _) => on_server.print_config().timeout(HEADER_TIMEOUT),
-            (None, GuestKind::Vm) => vma::print_config(path).timeout(HEADER_TIMEOUT),
-            (None, GuestKind::OpenVz) => extract(CONTAINER_CONFIG),
-            (None, GuestKind::Lxc) => extract(LXC_CONFIG),
-        };
-        let text = self
-            .system
-            .runner
-            .run(&read)
-            .context("it cannot be read")?
-            .stdout;
+        let text = read_config(self.system, *kind, path, &[]).context("it cannot be read")?;
 
         let archived = GuestConfig::parse(
             *kind,
@@ -378,6 +351,34 @@ impl ArchiveChooser<'_> {
             notes,
         })
     }
+}
+
+fn read_timeout(root: &Sysroot, path: &str) -> Duration {
+    let size = root.path(path).metadata().map_or(0, |file| file.len());
+    // A compressed archive may hold terabytes of empty blocks.
+    Duration::from_mins(15) + Duration::from_secs(size / MIN_READ_RATE)
+}
+
+/// The guest's configuration in an archive, or in a backup server's volume.
+pub(super) fn read_config(
+    system: &System,
+    kind: GuestKind,
+    path: &str,
+    tar_options: &[&str],
+) -> Result<String> {
+    let extract = |member| {
+        Command::new("tar")
+            .args(tar_options.iter().copied())
+            .args(["-x", "-O", "-f", path, member])
+            .timeout(read_timeout(&system.root, path))
+    };
+    let read = match (ServerBackup::parse(path), kind) {
+        (Some(on_server), _) => on_server.print_config().timeout(HEADER_TIMEOUT),
+        (None, GuestKind::Vm) => vma::print_config(path).timeout(HEADER_TIMEOUT),
+        (None, GuestKind::OpenVz) => extract(CONTAINER_CONFIG),
+        (None, GuestKind::Lxc) => extract(LXC_CONFIG),
+    };
+    Ok(system.runner.run(&read)?.stdout)
 }
 
 /// Refuses a guest whose restore could replace newer data by older.

@@ -10,6 +10,7 @@ pub(crate) mod reattach;
 mod restore_pve9_tests;
 #[cfg(test)]
 pub(crate) mod restore_tests;
+pub mod reused_ids;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;

@@ -34,8 +34,9 @@ fn paths_in(source: &str) -> Vec<String> {
 fn paths_in_product() -> BTreeSet<String> {
     let sources = product_sources();
     let mut paths: BTreeSet<_> = sources.iter().flat_map(|it| paths_in(&it.text)).collect();
-    // This name is derived from that of peers.json.
+    // These names are derived from those of peers.json and site.toml.
     paths.insert("/var/lib/cias/peers.lock".to_owned());
+    paths.insert("/etc/cias/site.toml.from-0.5.0".to_owned());
     paths
 }
 

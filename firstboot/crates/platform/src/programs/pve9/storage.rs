@@ -89,6 +89,7 @@ pub(super) const ROWS: &[ProgramSpec] = &[
             "--mailto",
             "--mode",
             "--name",
+            "--protected",
             "--prune-backups",
             "--quiet",
             "--raidlevel",
@@ -97,7 +98,7 @@ pub(super) const ROWS: &[ProgramSpec] = &[
             "--vmid",
         ],
         values: &[("--compress", &["0", "zstd"]), ("--mode", &["snapshot"])],
-        source: "API2/Backup.pm and Disks/ZFS.pm, read; a backup job was made (facts-pve-9.md 6.4)",
+        source: "API2/Backup.pm, Storage/Content.pm and Disks/ZFS.pm, read; a backup job was made (facts-pve-9.md 6.4)",
     },
     ProgramSpec {
         program: "pvesm",
