@@ -131,6 +131,25 @@ const HOST: u32 = 1;
 const CONTAINER: u32 = 17;
 
 #[test]
+fn only_a_site_file_of_0_5_0_is_marked_to_keep_its_defaults() {
+    for (version, has_site, is_marked) in [
+        ("0.5.0", true, true),
+        ("0.5.0", false, false),
+        (TODAY, true, false),
+    ] {
+        let node = InstalledNode::new(InitFlavour::Systemd, version);
+        let site_file = node.root.path().join("etc/cias/site.toml");
+        if has_site {
+            fs::create_dir_all(node.root.path().join("etc/cias")).unwrap();
+            fs::write(&site_file, "").unwrap();
+        }
+        node.assert_upgrades();
+        let marker = cias_site::former_defaults::upgrade_marker(&site_file);
+        assert_eq!(marker.exists(), is_marked, "{version}");
+    }
+}
+
+#[test]
 fn a_release_before_0_5_0_stays_as_it_is_on_both_platforms() {
     for flavour in [InitFlavour::SysVinit, InitFlavour::Systemd] {
         InstalledNode::new(flavour, "0.4.0").assert_refuses("has release 0.4.0");

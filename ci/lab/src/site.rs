@@ -88,16 +88,25 @@ pub(crate) fn make(
     let mut document: DocumentMut = text.parse().context("parsing the lab's site")?;
     open_to_lab(&mut document, &site.key)?;
     document["network"]["gateway"] = value(crate::net::LAB_ADDRESS);
-    // Earlier releases lack role.allow_small_master, and scenarios count on these priorities.
+    // Scenarios count on these priorities.
     document["role"]["priority"] = value(50);
     document["role"]["founder"]["serial"] = value(FOUNDER_SERIAL);
     document["install"]["disk"]["serial"] = value(SYSTEM_DISK_SERIAL);
-    // As on the nodes of earlier releases. Some scenarios choose ext4, as `init` does.
-    document["install"]["filesystem"] = value("ext3");
+    follow_original_plan(&mut document);
+    document["status_page"]["admin_networks"] = value(toml_edit::Array::from_iter(["10.0.0.0/24"]));
+    document["moosefs"]["trash_time"] = value(3600);
     document["install"]["countdown"] = value(2);
     change(&mut document);
     files::write(&site.file, document.to_string(), 0o600)?;
     Ok(site)
+}
+
+/// The scenarios also test what the original plan does at a risk, and no default does.
+fn follow_original_plan(site: &mut DocumentMut) {
+    site["install"]["filesystem"] = value("ext3");
+    site["watch"]["minutes"] = value(30);
+    site["guests"]["restore_minutes"] = value("auto");
+    site["power"]["ups_only"] = value(false);
 }
 
 /// The least that the lab must change in a site: root accepts a new ssh key, which is written to
@@ -132,6 +141,8 @@ pub(crate) fn remaster(
         "--force",
         "--iso",
         &shown(&base.iso),
+        "--sha256",
+        base.checksum_line()?.trim(),
         "--site",
         &shown(&site.file),
     ]);

@@ -451,7 +451,7 @@ fn the_agent_moves_to_the_bridge_once_the_bond_is_in_it() {
 fn if_no_server_may_become_founder_each_reason_is_named() {
     needs_root!();
     let mut lan = TestNetwork::new();
-    let mut server = Server::new(&mut lan, 1, "");
+    let mut server = Server::new(&mut lan, 1, "[role]\nallow_small_master = false\n");
     server.kill(Signal::SIGKILL);
     std::fs::write(server.node.path("proc/meminfo"), "MemTotal: 2048000 kB\n").unwrap();
     server.start();

@@ -110,6 +110,23 @@ fn the_doctor_names_each_data_disk_that_the_old_ext3_driver_serves() {
 }
 
 #[test]
+fn the_doctor_names_a_system_disk_with_ext3_unless_the_site_asks_for_that() {
+    let node = Node::new("fresh-node", PINNED_FOUNDER);
+    mount_without_barriers(&node);
+    node.assert_exit(0, &["run"]);
+    for (keys, fs_type, wanted) in [
+        ("", "ext3", 1),
+        ("", "ext4", 0),
+        ("filesystem = 'ext3'\n", "ext3", 0),
+    ] {
+        node.site(&format!("{keys}{PINNED_FOUNDER}"));
+        let mounts = MOUNTS.replace("vz ext3", &format!("vz {fs_type}"));
+        node.put("proc/mounts", mounts.replace('?', "1"));
+        assert_eq!(count_doctors_findings(&node, "disk has ext3"), wanted);
+    }
+}
+
+#[test]
 fn a_remount_that_fails_is_a_warning_and_is_tried_again() {
     let node = Node::new("fresh-node", PINNED_FOUNDER);
     mount_without_barriers(&node);

@@ -14,7 +14,13 @@ use cias_state::step::Step;
 use cias_storage::disks::DataDisks;
 
 use crate::support::loop_devices::{Machine, put, put_signature, put_table, run};
-use crate::support::node::site_with;
+
+/// A site in which every boot formats disks. The default is the subject of `later_disks`.
+pub fn site_with(more: &str) -> Site {
+    let mut site = crate::support::node::site_with(more);
+    site.disks.first_setup_only = false;
+    site
+}
 
 const GIB: u64 = 1 << 30;
 /// Sectors of the partition that the tests make, 100 MiB.

@@ -139,6 +139,9 @@ fn a_server_that_may_not_become_founder_names_each_reason_while_it_waits() {
         .replace(" vmx", "")
         .replace(" svm", "");
     std::fs::write(node.path("proc/cpuinfo"), cpuinfo).unwrap();
+    assert_eq!(ineligibility(&node), None);
+
+    node.site("[role]\nallow_small_master = false\n");
     let found = ineligibility(&node).unwrap();
     assert!(
         found.contains("shows neither VT nor AMD-V") && found.contains("the memory is 1.9 GiB"),
@@ -258,11 +261,11 @@ fn bad_input_and_usage_have_their_exit_codes() {
 }
 
 #[test]
-fn small_hardware_is_a_warning_unless_the_site_accepts_it() {
+fn small_hardware_is_a_warning_only_if_the_site_refuses_it() {
     for (key, warns) in [
-        ("", true),
-        ("allow_small_master = true", false),
-        ("priority = 50", false),
+        ("", false),
+        ("allow_small_master = false", true),
+        ("allow_small_master = false\npriority = 50", false),
     ] {
         let node = Node::new(
             "fresh-node",

@@ -296,7 +296,7 @@ fn a_node_that_has_missed_site_apply_formats_nothing_by_its_old_file() {
 #[test]
 fn the_system_volume_is_a_data_disk_and_the_disk_below_it_is_not() {
     needs_root!();
-    let site = site_with("[disks]\nsystem_volume_gib = 4\nmatch = [\"WDC*\"]\n");
+    let site = crate::data_disks::site_with("[disks]\nsystem_volume_gib = 4\nmatch = [\"WDC*\"]\n");
     let mut machine = node_with_guest();
     let (_, warnings) = boot(&machine, &site);
     assert!(warnings[0].contains("/dev/pve/ciasdata is missing"));

@@ -16,9 +16,9 @@ use cias_machine::install::{preinstall, unattended};
 use cias_state::step::Step;
 use cias_storage::disks::DataDisks;
 
+use crate::data_disks::site_with;
 use crate::support::installer::{self, GIB, facts, options};
 use crate::support::loop_devices::{self, Machine, put, put_signature};
-use crate::support::node::site_with;
 use crate::support::program;
 
 /// The shell's exit code for a child that SIGKILL ended.

@@ -225,12 +225,12 @@ fn difference(default: Option<&Value>, value: &Value) -> Option<Value> {
     match (default, value) {
         _ if default == Some(value) => None,
         (Some(Value::Object(defaults)), Value::Object(fields)) => {
-            let lost = defaults.keys().find(|name| !fields.contains_key(*name));
-            assert_eq!(lost, None, "a field of the defaults is missing");
+            let lost = defaults.keys().filter(|name| !fields.contains_key(*name));
+            let lost = lost.map(|name| (name.clone(), json!("(missing)")));
             let changed = fields.iter().filter_map(|(name, field)| {
                 Some((name.clone(), difference(defaults.get(name), field)?))
             });
-            Some(changed.collect())
+            Some(changed.chain(lost).collect())
         }
         _ => Some(value.clone()),
     }

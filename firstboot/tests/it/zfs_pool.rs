@@ -14,9 +14,8 @@ use cias_site::Site;
 use cias_state::step::Step;
 use cias_storage::disks::DataDisks;
 
-use crate::data_disks::{self, boot};
+use crate::data_disks::{self, boot, site_with};
 use crate::support::loop_devices::{Machine, put};
-use crate::support::node::site_with;
 
 const GIB: u64 = 1 << 30;
 const STATISTICS: &str = "proc/spl/kstat/zfs/guests";

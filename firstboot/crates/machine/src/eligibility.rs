@@ -137,13 +137,13 @@ mod tests {
             "the disk".to_owned(),
         ];
         let too_small = format!("{}|{SMALL_SERVER_REMEDY}", weak.join("|"));
-        let any_size = "[role]\nallow_small_master = true\n";
+        let full_size = "[role]\nallow_small_master = false\n";
         for (more, shortfalls, wanted) in [
-            (any_size, &weak[..0], (true, 50, "")),
-            (any_size, &weak[..1], (true, 30, "")),
-            (any_size, &weak[..], (true, 20, "")),
             ("", &weak[..0], (true, 50, "")),
-            ("", &weak[..], (false, 0, too_small.as_str())),
+            ("", &weak[..1], (true, 30, "")),
+            ("", &weak[..], (true, 20, "")),
+            (full_size, &weak[..0], (true, 50, "")),
+            (full_size, &weak[..], (false, 0, too_small.as_str())),
             ("[role]\npriority = 20\n", &weak, (true, 20, "")),
             (
                 "[role]\npriority = 0\n",

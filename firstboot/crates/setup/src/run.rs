@@ -357,16 +357,19 @@ fn run_provision_stage(system: &System, site: &LazySite, journal: &mut Journal) 
         rejoin::forget_former_identity(&system.root)?;
     }
     site_file::prepare_newcomer(&system.root, journal)?;
-    match provision_with(site.get(&system.root)?, system, journal) {
-        Err(error) if error.is::<SiteFileReplaced>() => {
-            // A stage that was waiting is not reported as resumed after a failure.
-            journal.update(|state| {
-                state.stage_mut(journal::PROVISION_STAGE).progress = WorkProgress::Waiting;
-            })?;
-            provision_with(&installed::load(&system.root)?, system, journal)
+    let mut result = provision_with(site.get(&system.root)?, system, journal);
+    // A node may take the cluster's file, and then the new defaults.
+    for _ in 0..2 {
+        if !matches!(&result, Err(error) if error.is::<SiteFileReplaced>()) {
+            break;
         }
-        result => result,
+        // A stage that was waiting is not reported as resumed after a failure.
+        journal.update(|state| {
+            state.stage_mut(journal::PROVISION_STAGE).progress = WorkProgress::Waiting;
+        })?;
+        result = provision_with(&installed::load(&system.root)?, system, journal);
     }
+    result
 }
 
 fn provision_with(site: &Site, system: &System, journal: &mut Journal) -> Result<()> {

@@ -3,6 +3,7 @@
 //! A default that is missing or invalid is a mistake in this crate, not in the file. It causes a
 //! panic, which the schema's tests would show.
 
+use std::net::Ipv4Addr;
 use std::ops::RangeInclusive;
 
 use toml_edit::Table;
@@ -33,6 +34,13 @@ fn declared<T>(path: &str, convert: impl FnOnce(DefaultValue) -> Option<T>) -> T
 pub(crate) fn default_number<T: TryFrom<i64>>(path: &str) -> T {
     declared(path, |default| match default {
         DefaultValue::Number(number) => number.try_into().ok(),
+        _ => None,
+    })
+}
+
+pub(crate) fn is_default_address(path: &str, address: Ipv4Addr) -> bool {
+    declared(path, |default| match default {
+        DefaultValue::Text(text) => Some(text.parse() == Ok(address)),
         _ => None,
     })
 }

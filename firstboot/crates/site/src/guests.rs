@@ -1,5 +1,6 @@
 //! `[guests]`: what happens to the virtual machines of an unreachable node, and when.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use serde::{Serialize, Serializer};
@@ -27,6 +28,9 @@ pub struct GuestsConfig {
     pub restore_minutes: RestoreTime,
     /// The watchdog that resets a hung node: `softdog` or `hardware`.
     pub watchdog: String,
+    /// The ids of the guests that may use the nodes' addresses.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub cluster_nodes: BTreeSet<u32>,
 }
 
 /// When a guest with a local disk on an unreachable node is restored automatically.
@@ -108,11 +112,14 @@ pub(super) fn read(section: &TableReader) -> GuestsConfig {
     );
     let restore_minutes = match minutes.and_then(|minutes| u16::try_from(minutes).ok()) {
         Some(minutes) => RestoreTime::Minutes(minutes),
-        None if section.is_word("restore_minutes", "never") => RestoreTime::Never,
-        None => RestoreTime::Auto,
+        None if section.is_word("restore_minutes", "auto") => RestoreTime::Auto,
+        None => RestoreTime::Never,
     };
 
     let watchdog = section.text_or_default("watchdog", one_of(&["softdog", "hardware"]));
+    let ids = section.number_list("cluster_nodes", 100..=999_999_999);
+    let ids = ids.into_iter().flatten();
+    let cluster_nodes = ids.filter_map(|id| u32::try_from(id).ok()).collect();
     section.finish();
 
     GuestsConfig {
@@ -120,6 +127,7 @@ pub(super) fn read(section: &TableReader) -> GuestsConfig {
         takeover_seconds,
         restore_minutes,
         watchdog,
+        cluster_nodes,
     }
 }
 
@@ -128,11 +136,17 @@ mod tests {
     use crate::testing::{example_site, example_with};
 
     #[test]
-    fn local_guests_are_restored_after_the_watchers_time_unless_the_site_says_otherwise() {
+    fn local_guests_are_restored_only_if_the_site_asks_for_it() {
         for (keys, wanted) in [
-            ("", Some(30)),
-            ("[watch]\nminutes = 90\n", Some(90)),
-            ("[watch]\nminutes = 0\n", None),
+            ("[watch]\nminutes = 90\n", None),
+            (
+                "[watch]\nminutes = 90\n[guests]\nrestore_minutes = 'auto'\n",
+                Some(90),
+            ),
+            (
+                "[watch]\nminutes = 0\n[guests]\nrestore_minutes = 'auto'\n",
+                None,
+            ),
             (
                 "[watch]\nminutes = 0\n[guests]\nrestore_minutes = 0\n",
                 Some(0),

@@ -13,6 +13,7 @@ pub mod decode;
 mod defaults;
 pub mod document;
 pub mod findings;
+pub mod former_defaults;
 pub mod gateway;
 mod given_secrets;
 mod guests;
@@ -461,7 +462,7 @@ pub struct MoosefsConfig {
     pub goal: u8,
     /// How long deleted files are kept, in seconds.
     pub trash_time: u32,
-    /// `None` if the administrator has not decided, which means open.
+    /// `None` means open: in a site without `MooseFS`, and one that keeps its [`former_defaults`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub closed: Option<bool>,
     /// The machines besides the nodes that may reach closed storage.
@@ -531,6 +532,12 @@ pub struct NotifyConfig {
     /// `none`, `may` or `required`.
     pub relay_tls: String,
     pub relay_user: Option<String>,
+    /// SHA-256 of the relay's certificate, as postfix spells it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub relay_fingerprint: Option<String>,
+    /// The sender of all mail.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub from: Option<String>,
     /// A URL that gets a POST. Only its host is serialised, because the path may be a secret.
     #[serde(serialize_with = "values::serialize_host")]
     pub webhook: Option<String>,
@@ -551,6 +558,17 @@ impl std::fmt::Debug for NotifyConfig {
 pub struct WatchConfig {
     /// Counted from when the Master first finds it unreachable; 0 means never.
     pub minutes: u16,
+}
+
+impl WatchConfig {
+    /// The original plan removes nodes. Administrators of Proxmox VE 9 set much up on single nodes,
+    /// and a site without a `version` may be theirs.
+    pub fn default_minutes(version: Option<ProxmoxVersion>) -> u16 {
+        match version {
+            Some(ProxmoxVersion::Pve3) => 30,
+            Some(ProxmoxVersion::Pve9) | None => defaults::default_number("watch.minutes"),
+        }
+    }
 }
 
 /// `[power]`: how a power cut is recognised.

@@ -15,7 +15,7 @@ use super::reader::TableReader;
 use super::shown::{Disclosure, escape_invisible};
 use super::source::{self, TextFile};
 use super::validate::LoadPurpose;
-use super::{GivenSecrets, Site, decode, document, validate, values};
+use super::{GivenSecrets, Site, decode, document, former_defaults, validate, values};
 
 /// A site with the text that it came from.
 #[derive(Clone)]
@@ -50,7 +50,8 @@ pub fn from_text(text: &str) -> Result<Site, Vec<Finding>> {
 fn from_text_for(purpose: LoadPurpose, text: &str) -> Result<Site, Vec<Finding>> {
     let findings = Findings::new("", text);
     let site = findings.parse().map(|document| {
-        let site = read::site(&TableReader::root(document.as_table(), &findings), None);
+        let mut site = read::site(&TableReader::root(document.as_table(), &findings), None);
+        former_defaults::restore(&mut site, text, &findings);
         validate::cross_check(&site, &findings);
         validate::check_for_new_servers(purpose, &site, &findings);
         site
@@ -75,12 +76,17 @@ pub fn load_with(path: &Path, secrets: Option<&GivenSecrets>) -> Result<LoadedSi
 
 /// As [`load()`], for a node's own copy, which lacks the join key once the node has joined.
 pub fn load_on_node(path: &Path) -> Result<LoadedSite> {
+    let complete = if former_defaults::upgrade_marker(path).try_exists()? {
+        former_defaults::keep
+    } else {
+        str::to_owned
+    };
     // A node has no `cias-builder`, but `cias plan` reads the file in the same way.
     load_and_validate(
         path,
         LoadPurpose::Running,
         SecretsSource::SiteFile,
-        str::to_owned,
+        complete,
     )?
     .map_err(|findings| document::findings_error(path, "cias plan", &findings))
 }
@@ -201,6 +207,7 @@ fn load_and_validate(
     }
 
     let mut site = read::site(&root, secrets_file.as_ref().map(|file| &file.values));
+    former_defaults::restore(&mut site, &source.text, &findings);
     // A running node depends on no other file, so that a missing script cannot stop its daemons.
     let embeds_hooks = purpose != LoadPurpose::Running;
     if embeds_hooks {

@@ -26,7 +26,7 @@ const CONF: &str = "[global]\n\tmon_host = 10.254.0.1 10.254.1.1 10.254.1.2\n\n\
 
 fn ceph_master(others: &[PeerState]) -> Node {
     let node = pve9_master(others, "");
-    node.site("[moosefs]\nenable = false\n[ceph]\nenable = true\n");
+    node.site("[moosefs]\nenable = false\n[ceph]\nenable = true\n[watch]\nminutes = 30\n");
     node.put("etc/pve/ceph.conf", CONF);
     for entry in std::fs::read_dir("tests/fixtures/ceph").unwrap() {
         let entry = entry.unwrap();

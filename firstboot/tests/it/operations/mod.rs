@@ -78,7 +78,12 @@ fn master(others: &[PeerState], more: &str) -> Node {
     let node = Node::with(Tree::from_text(
         "/etc/hostname = a\n/var/lib/cias/votes = \n",
     ));
-    node.site(more);
+    // By default the node watcher removes nobody.
+    if more.contains("[watch]") {
+        node.site(more);
+    } else {
+        node.site(&format!("{more}\n[watch]\nminutes = 30\n"));
+    }
     let journal = json!({"schema": 1, "place": identity(0), "role": "founder", "stages": []});
     node.put("var/lib/cias/journal.json", journal.to_string());
     node.put(

@@ -84,7 +84,7 @@ fn a_guests_settings_decide_on_each_platform() {
         ),
         (
             "virtio1: local:101/b.raw",
-            "needs-restore 30 min",
+            "stays-down local disk",
             "stays-down virtio1",
         ),
         ("hostpci0: 01:00.0", "stays-down PCI", "stays-down hostpci0"),
@@ -103,6 +103,10 @@ fn a_guests_settings_decide_on_each_platform() {
         assert_predicts(&with_vm(master(&[Alive, Alive], ""), line), on_pve3);
         assert_predicts(&with_vm(pve9_master(&[Alive, Alive], ""), line), on_pve9);
     }
+
+    let restoring = master(&[Alive, Alive], "[guests]\nrestore_minutes = 'auto'\n");
+    let node = with_vm(restoring, "virtio1: local:101/b.raw");
+    assert_predicts(&node, "needs-restore 30 min");
 }
 
 /// On Proxmox VE 9, no other guest is restored automatically.

@@ -2,6 +2,7 @@
 //! `dpkg -i`, and then today's `MooseFS` with new mounts. Guests write throughout.
 
 mod mounts;
+mod new_defaults;
 
 use std::path::Path;
 
@@ -13,12 +14,12 @@ use cias_host::runner::{Command, HostRunner, Runner};
 use cias_platform::Platform;
 use storage_lab::Pace;
 
-use super::assert_runs_on;
 use super::repair::write_to_own_copy;
+use super::{assert_runs_on, storage_key};
 use crate::context::Lab;
 use crate::net::LabNetwork;
 use crate::node_shell::{define_guest_command, set_copies_command};
-use crate::rack::{DiskWriters, GuestDisks, GuestTraces, NODE_NAMES, Rack, STATUS_PAGE_PORT};
+use crate::rack::{DiskWriters, GuestDisks, GuestTraces, NODE_NAMES, Rack};
 use crate::site::ProgramsUnderTest;
 
 /// Where `ci/earlier` puts the programs of the last release.
@@ -80,7 +81,11 @@ fn upgrade_one_node(rack: &Rack) -> Result<()> {
         read_processes()? == processes,
         "the guest or its mount was restarted"
     );
-    mounts::follow_advice_of_lone_node(rack)
+    wait_for_findings(rack, "no key yet, because its mount cannot prove", 1)?;
+    storage_key::check_nobody_is_served(rack, 0)?;
+    mounts::follow_advice_of_lone_node(rack)?;
+    storage_key::wait_until_required(rack)?;
+    storage_key::check_nobody_is_refused(rack, 0)
 }
 
 fn start_writers(rack: &Rack) -> Result<DiskWriters> {
@@ -140,7 +145,12 @@ fn with_earlier_cluster(
 
     let net = LabNetwork::new()?;
     let mut rack = Rack::new(&earlier_lab, &net, name)?;
+    let closed_site = rack.site.clone();
+    if count > 1 {
+        new_defaults::leave_keys_out(&mut rack.site);
+    }
     rack.grow_to(count)?;
+    rack.site = closed_site;
     for server in &rack.servers {
         server.write_file("/root/new.deb", 0o600, &package)?;
         server.write_file("/root/moosefs.deb", 0o600, &moosefs)?;
@@ -162,6 +172,7 @@ fn with_earlier_cluster(
     if count > 1 {
         rack.grow_to(count + 1)?;
         rack.wait_until_joined(count + 1)?;
+        wait_for_findings(&rack, "no key, because this node cannot prove one", 1)?;
         rack.note(&format!("the media of {version} have added a server"));
     }
     Ok(())
@@ -207,6 +218,8 @@ fn upgrade_three_nodes(rack: &Rack, version: &str) -> Result<()> {
     keeping_metadata_server(rack, || {
         run_cias_upgrade(rack, "/root/new.deb", TODAYS_VERSION)
     })?;
+    // Before the upgrade of MooseFS, whose new mounts then get the password.
+    keeping_metadata_server(rack, || new_defaults::take_all(rack))?;
     keeping_metadata_server(rack, || refuse_differing_copies(rack))?;
     upgrade_moosefs(rack, writers)?;
 
@@ -214,6 +227,7 @@ fn upgrade_three_nodes(rack: &Rack, version: &str) -> Result<()> {
     keeping_metadata_server(rack, || {
         check_upgraded(rack)?;
         run_cias_upgrade(rack, "--back", version)?;
+        storage_key::check_withdrawn(rack)?;
         install_by_hand(rack, 1)
     })?;
     rack.servers[1].run_expecting(UPGRADE_MOOSEFS, 5, &["has an older version"])?;
@@ -300,14 +314,16 @@ fn install_by_hand(rack: &Rack, index: usize) -> Result<()> {
 
 /// The nodes are healthy, and have what a new installation would have.
 fn check_upgraded(rack: &Rack) -> Result<()> {
+    storage_key::wait_until_required(rack)?;
+    storage_key::check_nobody_is_refused(rack, 1)?;
     rack.wait_until_healthy(3)?;
     rack.wait_on(
         0,
         &format!("[ $(cias status | grep -c ' online  *{TODAYS_VERSION}$') = 3 ]"),
     )?;
     rack.wait_on_each(&format!(
-        "{} http://127.0.0.1:{STATUS_PAGE_PORT}/status.json | grep -F '\"online\"'",
-        rack.shell().print_url
+        "{} | grep -F '\"online\"'",
+        rack.shell().print_status_page("/status.json")
     ))?;
     rack.wait_on_each("grep enable_script_security /etc/keepalived/keepalived.conf")?;
 

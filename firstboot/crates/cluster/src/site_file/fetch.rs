@@ -1,14 +1,16 @@
 //! Fetches the cluster's site file from another node, and fits it to this one.
 
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow};
 use cias_election::founder::ledger::LedgerState;
 use cias_host::outcome::ErrorClass;
 use cias_host::system::System;
+use cias_site::former_defaults::{self, KEEPING_LINE, is_former_release};
 use cias_site::installed::SITE_FILE;
 use cias_site::schema::{Effect, SITE_KEYS};
-use cias_site::{DisksConfig, Site};
+use cias_site::{DisksConfig, LoadedSite, Site};
 use cias_state::journal::{self, NodeRole};
 
 use super::merge::with_keys_of;
@@ -54,7 +56,7 @@ pub fn find_update(system: &System, me: &str) -> Result<Option<SiteUpdate>> {
     })?;
     let own = cias_site::load_on_node(&root.path(SITE_FILE))?;
     if is_newcomer(root)? {
-        text = with_keys_of(&text, &own.text, &kept_keys(&own.site, &site))?;
+        text = with_keys_of(&text, &own.text, &kept_keys(&own, &site))?;
         site = parse(root, &text)?;
     }
 
@@ -96,7 +98,12 @@ fn ask(system: &System, node: &NodeRow) -> Result<String> {
         keys: None,
         in_maintenance: false,
     };
-    let question = format!("test ! -e {NEWCOMER_MARKER} && echo {START_LINE} && cat {SITE_FILE}");
+    let marker = former_defaults::upgrade_marker(Path::new(SITE_FILE));
+    let question = format!(
+        "test ! -e {NEWCOMER_MARKER} && echo {START_LINE} && cat {SITE_FILE} \
+         && if test -e {}; then echo; echo '{KEEPING_LINE}'; fi",
+        marker.display()
+    );
     let ssh = remote::ssh_command(system, &peer)?.arg(question);
 
     let output = system.runner.output(&ssh.timeout(FETCH_TIMEOUT))?;
@@ -105,13 +112,17 @@ fn ask(system: &System, node: &NodeRow) -> Result<String> {
         .stdout
         .split_once(&format!("{START_LINE}\n"))
         .context("the answer holds no site file")?;
+    if node.version.as_deref().is_some_and(is_former_release) {
+        return Ok(former_defaults::keep(text));
+    }
     Ok(text.to_owned())
 }
 
 /// The keys in which a newcomer keeps its `own` values: those that no node can change, its choice
 /// of NICs, and those that spare disks which the `cluster` would format. Its media may be newer than
 /// the cluster's file, and made to protect these very disks.
-fn kept_keys(own: &Site, cluster: &Site) -> Vec<&'static str> {
+fn kept_keys(own_file: &LoadedSite, cluster: &Site) -> Vec<&'static str> {
+    let own = &own_file.site;
     let fixed = SITE_KEYS.iter().filter(|key| key.effect == Effect::Never);
     let mut keys: Vec<&str> = fixed.map(|key| key.path).collect();
     keys.push("network.ports");
@@ -120,7 +131,7 @@ fn kept_keys(own: &Site, cluster: &Site) -> Vec<&'static str> {
     if !own.disks.enable {
         keys.push("disks.enable");
     }
-    if own.disks.first_setup_only {
+    if own.disks.first_setup_only && own_file.locations.is_set("disks.first_setup_only") {
         keys.push("disks.first_setup_only");
     }
     if boldness(&own.disks) < boldness(&cluster.disks) {

@@ -4,6 +4,9 @@ use anyhow::Result;
 use cias_host::mounts::{self, Mount};
 use cias_host::system::System;
 use cias_machine::facts::disks::DiskSource;
+use cias_platform::{Platform, data_disks};
+use cias_site::SystemFilesystem;
+use cias_status_page::problem::{FindingKind, Problem};
 use cias_storage::disks;
 use cias_storage::moosefs::disk_faults::{self, DiskFault};
 
@@ -67,6 +70,22 @@ fn read_only_system_mounts(mounts: &[Mount]) -> impl Iterator<Item = &'static st
             .is_some_and(|mount| mount.is_read_only)
     };
     ["/", "/var/lib/vz"].into_iter().filter(is_read_only)
+}
+
+/// The ext3 driver of kernel 2.6.32 can lose what was synced. A site that names ext3 accepts that.
+#[expect(clippy::unnecessary_wraps, reason = "the signature of every probe")]
+pub(super) fn check_system_ext3(system: &System, node: &ProbedNode) -> Result<Outcome> {
+    let root = &system.root;
+    let is_guests_ext3 = |mount: &Mount| mount.point == "/var/lib/vz" && mount.fs_type == "ext3";
+    let is_exposed = data_disks::of(Platform::of(root)).has_separate_ext3_driver()
+        && node.site.install.filesystem != SystemFilesystem::Ext3
+        && mounts::all(root).iter().any(is_guests_ext3);
+
+    let message = "its system disk has ext3, on which a power cut can lose what guests on `local` \
+        have synced: run `cias leave` and install it again, or set install.filesystem = \"ext3\" to \
+        accept that";
+    let problem = Problem::of_kind(FindingKind::Disk, "system-ext3", message);
+    Ok(Some(Vec::from_iter(is_exposed.then_some(problem))))
 }
 
 pub(super) fn check_mounted(system: &System, node: &ProbedNode) -> Result<Outcome> {

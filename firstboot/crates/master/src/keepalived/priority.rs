@@ -118,7 +118,8 @@ mod tests {
         for (more, serial, address, is_weak, wanted) in [
             ("", "S", founder, false, 50),
             ("", "S", first, false, 49),
-            ("", "S", first, true, 0),
+            ("", "S", first, true, 29),
+            ("[role]\nallow_small_master = false\n", "S", first, true, 0),
             (entry, "S", first, true, 70),
             (
                 &(entry.to_owned() + "[role]\npriority = 20\n"),
@@ -145,7 +146,7 @@ mod tests {
                 0,
             ),
             (
-                "[role]\nfounder = { serial = \"S\" }\n",
+                "[role]\nfounder = { serial = \"S\" }\nallow_small_master = false\n",
                 "T",
                 first,
                 true,
@@ -161,11 +162,10 @@ mod tests {
     }
 
     #[test]
-    fn an_allowed_small_server_ranks_below_a_sufficient_one_at_any_address() {
+    fn a_small_server_ranks_below_a_sufficient_one_at_any_address() {
         let priorities = |is_weak| -> BTreeSet<u8> {
-            let more = "[role]\nallow_small_master = true\n";
             (1..=99)
-                .map(|pos| priority_of(more, "S", [10, 254, 1, pos], is_weak))
+                .map(|pos| priority_of("", "S", [10, 254, 1, pos], is_weak))
                 .collect()
         };
         assert_eq!(priorities(true), (21..=30).collect());
@@ -174,7 +174,8 @@ mod tests {
 
     #[test]
     fn fifty_nodes_have_fifty_priorities_and_none_that_an_entry_has() {
-        let more = "[[nodes.machine]]\nserial = \"A\"\npriority = 49\n[[nodes.machine]]\nserial = \"B\"\nposition = \"9-1\"\n";
+        let more = "[role]\nallow_small_master = false\n\
+                    [[nodes.machine]]\nserial = \"A\"\npriority = 49\n[[nodes.machine]]\nserial = \"B\"\nposition = \"9-1\"\n";
         let outside = priority_of(more, "B", [10, 254, 9, 1], false);
         let pool = (1..=47).map(|pos| priority_of(more, "C", [10, 254, 1, pos], false));
         let all: BTreeSet<u8> = [

@@ -10,6 +10,7 @@ use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::ops::RangeInclusive;
 
+use super::defaults::is_default_address;
 use super::reader::TableReader;
 use super::shown::Disclosure;
 use super::values::{self, Network};
@@ -18,7 +19,7 @@ use super::{
     MasterConfig, MoosefsConfig, NetworkConfig, NotifyConfig, PowerConfig, RoleConfig, Site,
     SiteSecrets, WatchConfig, gateway, guests, keys, ports, status_page,
 };
-use crate::{api_user, ceph, proxmox, storage};
+use crate::{ProxmoxVersion, api_user, ceph, proxmox, storage};
 
 pub(crate) const BOND_MODES: &[&str] = &[
     "balance-rr",
@@ -114,18 +115,22 @@ pub(super) fn site(root: &TableReader, secrets_file: Option<&SecretsFile>) -> Si
         network.founder = range.first;
     }
     let nodes_network = node_network(network.lan, network.founder);
+    let proxmox = proxmox::read(&root.section("proxmox"));
+    let gateway = gateway::read(&root.section("gateway"), &network);
+    // The default route's default address is meant for a gateway VM, which needs the cluster first.
+    let has_router = gateway.is_none() && !is_default_address("network.gateway", network.gateway);
 
     let mut site = Site {
         site,
         secrets,
         enrol,
-        network: network.clone(),
+        network,
         networks: crate::networks::read(&root.sections("networks")),
         nodes,
-        role: role(&root.section("role")),
+        role: role(&root.section("role"), has_router),
         master: master(&root.section("master")),
         guests: guests::read(&root.section("guests")),
-        watch: watch(&root.section("watch")),
+        watch: watch(&root.section("watch"), proxmox.version),
         power: power(&root.section("power")),
         install: servers::install(&root.section("install")),
         disks: servers::disks(&root.section("disks")),
@@ -133,7 +138,7 @@ pub(super) fn site(root: &TableReader, secrets_file: Option<&SecretsFile>) -> Si
         ceph: ceph::read(&root.section("ceph")),
         backup: backup(&root.section("backup")),
         storage: root.sections("storage").iter().map(storage::read).collect(),
-        proxmox: proxmox::read(&root.section("proxmox")),
+        proxmox,
         api_user: root
             .sections("api_user")
             .iter()
@@ -146,7 +151,7 @@ pub(super) fn site(root: &TableReader, secrets_file: Option<&SecretsFile>) -> Si
             .iter()
             .map(|section| servers::nas(section, &rack))
             .collect(),
-        gateway: gateway::read(&root.section("gateway"), &network),
+        gateway,
         hooks: crate::hooks::read(root),
     };
     site.derive_addresses_from_names();
@@ -390,7 +395,7 @@ fn guest_vlans(section: &TableReader) -> Vec<u16> {
     vlans.into_iter().collect()
 }
 
-fn role(section: &TableReader) -> RoleConfig {
+fn role(section: &TableReader, has_router: bool) -> RoleConfig {
     let founder = section.section("founder");
     let founder_mac = founder.text("mac", values::mac);
     let founder_serial = founder.text("serial", values::serial);
@@ -409,7 +414,7 @@ fn role(section: &TableReader) -> RoleConfig {
         );
     }
     founder.finish();
-    let wait_for_lan = section.flag_or_default("wait_for_lan");
+    let wait_for_lan = section.flag("wait_for_lan").unwrap_or(has_router);
     let priority = section.word_or_number("priority", "auto", 0..=100);
     let allow_small_master = section.flag_or_default("allow_small_master");
     section.finish();
@@ -433,11 +438,12 @@ pub(super) fn node_network(lan: Network, founder: Ipv4Addr) -> Network {
 }
 
 fn moosefs(section: &TableReader, nodes: Network) -> MoosefsConfig {
+    let enable = section.flag_or_default("enable");
     let moosefs = MoosefsConfig {
-        enable: section.flag_or_default("enable"),
+        enable,
         goal: section.number_or_default("goal", 1..=9),
         trash_time: section.number_or_default("trash_time", 0..=31_536_000),
-        closed: section.flag("closed"),
+        closed: section.flag("closed").or(enable.then_some(true)),
         clients: section
             .text_list("clients", Disclosure::Value, values::client_network)
             .unwrap_or_default(),
@@ -463,8 +469,9 @@ fn master(section: &TableReader) -> MasterConfig {
     MasterConfig { watchdog }
 }
 
-fn watch(section: &TableReader) -> WatchConfig {
-    let minutes = section.number_or_default("minutes", 0..=MAX_OUTAGE_MINUTES.into());
+fn watch(section: &TableReader, version: Option<ProxmoxVersion>) -> WatchConfig {
+    let given = section.number("minutes", 0..=MAX_OUTAGE_MINUTES.into());
+    let minutes = number_or(given, WatchConfig::default_minutes(version));
     section.finish();
     WatchConfig { minutes }
 }
@@ -521,7 +528,7 @@ fn notify(section: &TableReader, secrets_file: Option<&SecretsFile>) -> NotifyCo
     }
 
     // TLS is required by default if there is a user, so that no password is sent in the clear.
-    let default_tls = if section.has("relay_user") {
+    let default_tls = if section.has("relay_user") || section.has("relay_fingerprint") {
         "required"
     } else {
         "may"
@@ -536,6 +543,8 @@ fn notify(section: &TableReader, secrets_file: Option<&SecretsFile>) -> NotifyCo
             default_tls,
         ),
         relay_user,
+        relay_fingerprint: section.text("relay_fingerprint", values::certificate_fingerprint),
+        from: section.text("from", values::mail),
         webhook: external_webhook.or_else(|| webhook(section)),
         webhook_format: section.text(
             "webhook_format",

@@ -9,14 +9,14 @@ use super::{SiteKey, key};
 const STORAGE_CAVEAT: &str =
     "unless `cias status` on the Master warns of it, and a removed entry's storage stays defined";
 
-/// A released default never changes, because existing files rely on it. A better value goes into
-/// what `init` writes.
+/// A default is the value that loses and leaks nothing. Existing files rely on a released one, so a
+/// change needs an entry in `former_defaults`.
 #[rustfmt::skip]
 pub static SITE_KEYS: &[SiteKey] = &[
     key("site.secrets_file", AtOnce,
         "a second file in the same directory, which holds the secrets")
         .with_example("secrets.toml"),
-    key("site.root_password_hash", AtInstallation, "root's password on all nodes")
+    key("site.root_password_hash", AtOnce, "root's password on all nodes")
         .secret(),
     key("site.cluster_name", Never, "name of the cluster")
         .with_default(Text("DLLL-CIAS")),
@@ -31,8 +31,7 @@ pub static SITE_KEYS: &[SiteKey] = &[
         .with_default(Text("de")),
     key("site.keyboard", AtInstallation, "keyboard layout of the console")
         .with_default(Text("en-us")),
-    key("site.ssh_keys", AtOnce, "public keys that may log in as root")
-        .with_caveat("only for added keys: delete a removed one from /root/.ssh/authorized_keys"),
+    key("site.ssh_keys", AtOnce, "public keys that may log in as root"),
 
     key("site.secrets.key", ByRotation,
         "the site key, which signs messages between nodes and the site on the ISO")
@@ -214,12 +213,12 @@ pub static SITE_KEYS: &[SiteKey] = &[
         .with_default(Text("auto")),
     key("role.allow_small_master", AtOnce,
         "whether \"auto\" gives a server below a Master's hardware minimum a low priority instead \
-         of 0; `init` writes true")
-        .with_default(Flag(false)).since("0.4.0"),
+         of 0")
+        .with_default(Flag(true)).since("0.4.0"),
     key("role.wait_for_lan", AtNextUse,
         "whether a server creates a cluster only once it has [heard the router or another \
-         server](../concepts/joining.md#a-port-that-passes-nothing). A site with a gateway VM \
-         never waits")
+         server](../concepts/joining.md#a-port-that-passes-nothing); by default true with another \
+         `network.gateway` than 10.0.0.254. A site with a gateway VM never waits")
         .with_default(Flag(false)).since("0.4.0"),
 
     key("role.founder.mac", AtNextUse,
@@ -244,16 +243,19 @@ pub static SITE_KEYS: &[SiteKey] = &[
     key("guests.restore_minutes", AtOnce,
         "only on Proxmox VE 3.2: minutes until VMs with a local disk are restored from a backup; \
          \"auto\" means after `watch.minutes`, just before the node is removed")
-        .with_default(Text("auto")).since("0.2.0"),
+        .with_default(Text("never")).since("0.2.0"),
+    key("guests.cluster_nodes", AtOnce,
+        "ids of guests that are nodes of this cluster; no other guest can use a node's address or the VIP")
+        .since("0.6.0"),
     key("guests.watchdog", AtOnce,
         "only on Proxmox VE 3.2: whether the kernel's softdog or the server's hardware watchdog \
          resets a hung node")
         .with_default(Text("softdog")).since("0.2.0"),
 
     key("watch.minutes", AtOnce,
-        "minutes until an unreachable node is removed; 0 means never, which `init` [suggests for \
-         Proxmox VE 9](../concepts/automatic-actions.md)")
-        .with_default(Number(30)),
+        "minutes until an unreachable node is removed; 0 means never. With `proxmox.version = \"3.2\"` \
+         the default is 30")
+        .with_default(Number(0)),
 
     key("power.targets", AtOnce,
         "addresses whose answer to a ping shows that the building has power")
@@ -266,9 +268,8 @@ pub static SITE_KEYS: &[SiteKey] = &[
         "minutes from a power cut until the nodes shut down; 0 means never")
         .with_default(Number(15)),
     key("power.ups_only", AtOnce,
-        "whether a power cut counts only if a UPS reports it, which `init` \
-         [suggests for Proxmox VE 9](../concepts/automatic-actions.md)")
-        .with_default(Flag(false)).since("0.3.0"),
+        "whether a power cut counts only if a UPS reports it")
+        .with_default(Flag(true)).since("0.3.0"),
 
     key("install.accept_eula", AtInstallation, "whether you accept the licence of Proxmox VE"),
     key("install.hdsize", AtInstallation,
@@ -287,7 +288,7 @@ pub static SITE_KEYS: &[SiteKey] = &[
     key("install.filesystem", AtInstallation,
         "file system of the system disk. Proxmox VE 9 gets ext4 in place of ext3, and can have \
          [ZFS on one disk or on a mirror of two](../how-to/install-on-zfs.md)")
-        .with_default(Text("ext3")),
+        .with_default(Text("ext4")),
     key("install.countdown", AtInstallation,
         "seconds during which a key press cancels the installation")
         .with_default(Number(10)),
@@ -310,8 +311,8 @@ pub static SITE_KEYS: &[SiteKey] = &[
     key("install.disk.pick", AtInstallation,
         "which disk to use if several match; `init` writes \"smallest\""),
     key("install.disk.erase_data", AtInstallation,
-        "whether the system disk is erased even if it holds data or an unknown system; data disks \
-         of CIAS stay protected")
+        "whether the system disk is erased even if it holds data, guests' volumes or an unknown system; \
+         data disks of CIAS stay protected")
         .with_default(Flag(false)).since("0.4.0"),
     key("install.disk.second_path", AtInstallation, "`path` of the other disk of a mirror")
         .since("0.4.0"),
@@ -344,8 +345,8 @@ pub static SITE_KEYS: &[SiteKey] = &[
         .with_default(Text("ext3")).since("0.2.0"),
     key("disks.first_setup_only", AtOnce,
         "whether only a server's first setup formats disks, so that a later one waits for `cias \
-         disk add`; `init` writes true")
-        .with_default(Flag(false)).since("0.3.0"),
+         disk add`")
+        .with_default(Flag(true)).since("0.3.0"),
     key("disks.wipe", AtOnce,
         "which data disks may be formatted: only blank ones, also those with foreign data, or \
          also inactive members of arrays and volume groups")
@@ -371,12 +372,12 @@ pub static SITE_KEYS: &[SiteKey] = &[
     key("moosefs.goal", AtOnce, "number of copies of each chunk")
         .with_default(Number(2)),
     key("moosefs.trash_time", AtOnce,
-        "seconds for which deleted files are kept; `init` writes 3600")
+        "seconds for which deleted files are kept")
         .with_default(Number(86_400)),
     key("moosefs.closed", AtOnce,
         "whether [only the nodes and `clients`](../how-to/close-the-storage.md) reach MooseFS, and \
-         need a password; `init` writes true. Without the key it is open, which `cias doctor` reports")
-        .since("0.4.0"),
+         need a password")
+        .with_default(Flag(true)).since("0.4.0"),
     key("moosefs.clients", AtOnce,
         "addresses or networks besides the nodes that may reach closed storage; by default none")
         .since("0.4.0"),
@@ -405,17 +406,18 @@ pub static SITE_KEYS: &[SiteKey] = &[
         .since("0.5.0"),
 
     key("backup.guests", AtOnce,
-        "when guests are backed up; `init` writes 04:00, because summer time skips 02:00. Proxmox \
-         VE 9 also takes schedules such as `*/2:00` and `monthly`")
-        .with_default(Text("0 2 * * 7")),
+        "when guests are backed up. Proxmox VE 9 also takes schedules such as `*/2:00` and \
+         `monthly`")
+        .with_default(Text("0 4 * * 7")),
     key("backup.gateway", AtOnce, "when the gateway VM is backed up")
         .with_default(Text("0 2 * * 1")),
     key("backup.storage", AtOnce,
         "the `[[storage]]` or `[[nas]]` for the backups of all guests but the gateway VM; by \
-         default `a_mfs`")
+         default `a_mfs`, or without MooseFS `cias-backup` on each node's system disk")
         .since("0.3.0"),
     key("backup.retention", AtOnce,
-        "which of those backups are kept; by default the storage decides")
+        "which of those backups are kept; by default two in the cluster, and elsewhere the storage \
+         decides. For a NAS, `init` writes \"keep-last=4\"")
         .since("0.3.0")
         .with_caveat("at the next backup, which deletes the backups that it does not keep"),
 
@@ -428,7 +430,7 @@ pub static SITE_KEYS: &[SiteKey] = &[
 
     key("proxmox.version", AtOnce,
         "the release that the site is made for; ISOs and nodes of the other one refuse it. Without \
-         this key and `--iso`, `check` and `match` assume 3.2")
+         this key and `--iso`, `check` assumes 3.2, and `match` refuses")
         .since("0.4.0"),
     key("proxmox.repository", AtOnce,
         "the [package repository](../how-to/update.md) of Proxmox VE 9; without the key, apt's \
@@ -451,12 +453,16 @@ pub static SITE_KEYS: &[SiteKey] = &[
         .with_default(Number(25)),
     key("notify.mail", AtOnce, "where alarms are mailed; by default `site.mail`"),
     key("notify.relay", AtOnce,
-        "mail relay; without one, postfix is left as it is and the nodes deliver mail \
-         themselves"),
+        "mail relay; without one, the nodes deliver mail themselves"),
+    key("notify.from", AtOnce,
+        "sender of all mail, also Proxmox's; by default `relay_user` if that is an address, else root")
+        .since("0.6.0"),
+    key("notify.relay_fingerprint", AtOnce,
+        "the only certificate that the relay may show; without it, a known authority must vouch for the relay's name")
+        .since("0.6.0").with_example("5A:5A:5A:5A:5A:5A:5A:5A:5A:5A:5A:5A:5A:5A:5A:5A:5A:5A:5A:5A:5A:5A:5A:5A:5A:5A:5A:5A:5A:5A:5A:5A"),
     key("notify.relay_tls", AtOnce,
-        "none: unencrypted; may: encrypted if the relay supports it (the default without a \
-         user); required: encrypted or not sent (the default with a user). Certificates are not \
-         checked")
+        "none: unencrypted; may: encrypted if the relay supports it; required: encrypted and \
+         verified, or not sent (the default with a user or a fingerprint)")
         .with_default(Text("may")),
     key("notify.webhook", AtOnce,
         "a URL to which alarms are also posted. It counts as a secret, and may be in the secrets \
@@ -472,8 +478,8 @@ pub static SITE_KEYS: &[SiteKey] = &[
          `enrol.port` is 8007")
         .with_default(Flag(true)).since("0.2.0"),
     key("status_page.admin_networks", AtOnce,
-        "who may open the status page and the MooseFS web view, besides the nodes' network; `init` \
-         asks for it")
+        "who sees all of the status page without its token, and may open the MooseFS web view; \
+         `init` asks for it")
         .since("0.2.0"),
 
     key("nas.position", AtOnce,

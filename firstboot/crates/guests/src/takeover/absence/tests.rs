@@ -136,14 +136,15 @@ fn the_site_sets_how_long_the_master_waits() {
 fn local_guests_are_restored_only_after_both_sides_times() {
     use LocalGuestState::{Frozen, MayRun, Overdue, ToRestore};
     const SOONER: &str = "[guests]\nrestore_minutes = 5\n";
-    const NEVER: &str = "[guests]\nrestore_minutes = \"never\"\n";
+    const AUTO: &str = "[guests]\nrestore_minutes = 'auto'\n[watch]\nminutes = 30\n";
+    const DEFAULT: &str = "[proxmox]\nversion = '3.2'\n";
 
     for (what, keys, own_minutes, now, leads, requested, c_online, wanted) in [
-        ("a pulled cable", "", 30, 120, 0, false, 1, MayRun),
-        ("the watcher is early", "", 30, 1700, 0, true, 1, MayRun),
+        ("a pulled cable", AUTO, 30, 120, 0, false, 1, MayRun),
+        ("the watcher is early", AUTO, 30, 1700, 0, true, 1, MayRun),
         (
             "the watcher has a reason to wait",
-            "",
+            AUTO,
             30,
             1800,
             0,
@@ -151,10 +152,10 @@ fn local_guests_are_restored_only_after_both_sides_times() {
             1,
             Overdue,
         ),
-        ("the watcher asks", "", 30, 1800, 0, true, 1, ToRestore),
+        ("the watcher asks", AUTO, 30, 1800, 0, true, 1, ToRestore),
         (
             "a new Master waits again",
-            "",
+            AUTO,
             30,
             1800,
             900,
@@ -175,7 +176,7 @@ fn local_guests_are_restored_only_after_both_sides_times() {
         ),
         (
             "sooner only by the node's file",
-            "",
+            AUTO,
             5,
             300,
             0,
@@ -193,7 +194,7 @@ fn local_guests_are_restored_only_after_both_sides_times() {
             0,
             Overdue,
         ),
-        ("never", NEVER, 30, 9000, 0, true, 1, Frozen),
+        ("never", DEFAULT, 30, 9000, 0, true, 1, Frozen),
     ] {
         let site = example_with(keys);
         let mut absences = AbsenceTracker::default();
