@@ -6,14 +6,13 @@ use cias_storage::moosefs::key_rounds::local::KEY_FILE;
 use crate::rack::Rack;
 
 /// Takes arguments of the form `HOST:PORT`. Asks each server for its version without any proof, and
-/// prints whether it answers. A connection that the firewall refuses is an error.
+/// prints whether it answers. A connection that the firewall refuses is an error. Port 9420 closes on
+/// that request from an unregistered peer, so it gets a NOP, and sends its own within a second.
 const ASK_FOR_VERSIONS: &str = r#"perl -MIO::Socket::INET -e '
     for (@ARGV) {
         my $server = IO::Socket::INET->new(PeerAddr => $_, Timeout => 5) or die "$_: $!";
-        print $server pack "N N", 10, 0;
-        my ($type, $header);
-        $type = unpack "N", $header while !$type && read $server, $header, 8;
-        print $type ? "served " : "refused "
+        print $server pack "N N", /:9420/ ? 0 : 10, 0;
+        print read($server, my $header, 8) ? "served " : "refused "
     }'"#;
 
 const AS_NOBODY: &str = "setpriv --reuid nobody --regid nogroup --clear-groups";
