@@ -7,12 +7,31 @@ use std::ops::Range;
 
 use serde::Serialize;
 use toml_edit::Document;
+use toml_parser::lexer::TokenKind;
 
 use super::shown::escape_invisible;
 use super::syntax;
 
 /// After this many syntax errors, the file is assumed not to be TOML at all.
 const MAX_SYNTAX_ERRORS: usize = 20;
+
+/// The parser takes about 400 bytes for each value, and three times as much for a table. A
+/// `router.toml` with every possible guest stays below this limit.
+const MAX_VALUES: usize = 1_500_000;
+
+/// Each value can have a finding, which takes more memory than the value. Further ones are dropped.
+const MAX_FINDINGS: usize = 10_000;
+
+/// About how many values `text` has, counting each table and list as three.
+fn count_values(text: &str) -> usize {
+    let tokens = toml_parser::Source::new(text).lex();
+    let weights = tokens.map(|token| match token.kind() {
+        TokenKind::Comma | TokenKind::Equals => 1,
+        TokenKind::Dot | TokenKind::LeftCurlyBracket | TokenKind::LeftSquareBracket => 3,
+        _ => 0,
+    });
+    weights.sum()
+}
 
 /// How a finding's `found` and `wanted` become a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -320,6 +339,12 @@ impl Findings {
     /// Parses the text as TOML. A line with a syntax error is reported and blanked out, and the
     /// rest is parsed again, so that one run finds as much as possible.
     pub(super) fn parse(&self) -> Option<Document<String>> {
+        if count_values(&self.text) > MAX_VALUES {
+            let problem = "it has too many values and tables to fit into memory";
+            self.report_file(0, problem, "remove entries");
+            return None;
+        }
+
         let mut text = self.text.clone();
         for _ in 0..MAX_SYNTAX_ERRORS {
             let error = match Document::parse(text.clone()) {
@@ -374,6 +399,9 @@ impl Findings {
         nearest: Option<String>,
     ) {
         self.failed_paths.borrow_mut().insert(path.to_owned());
+        if self.errors.borrow().len() >= MAX_FINDINGS {
+            return;
+        }
         let finding = Finding {
             file: self.file.clone(),
             line,

@@ -761,6 +761,15 @@ fn empty_oversized_missing_and_non_text_files_are_refused() {
         .cias("check router.toml")
         .fails(3, "the limit is 8388608");
 
+    RouterDir::with(format!("schema = 1\na = [{}]\n", "1,".repeat(3_500_000)))
+        .cias("check router.toml")
+        .fails(3, "too many values");
+
+    // Only the first 10,000 findings are kept in memory, and 100 of those are shown.
+    RouterDir::with(format!("schema = 1\nvm = [\n{}]\n", "1,\n".repeat(20_000)))
+        .cias("check router.toml")
+        .fails(3, "and 9900 more");
+
     RouterDir::with("")
         .cias("check .")
         .fails(3, "is a directory");
