@@ -86,7 +86,8 @@ pub(super) fn fingerprint(round: &KeyFile) -> String {
 pub(super) fn decide(round: &KeyFile, newest_key: StorageKey, nodes: &[NodeFacts]) -> Decision {
     let named = |obstacle, is_obstacle: &dyn Fn(&NodeFacts) -> bool| {
         let found = nodes.iter().filter(|node| is_obstacle(node));
-        Vec::from_iter(found.map(|node| (node.name.clone(), obstacle)))
+        let names = found.map(|node| (node.name.clone(), obstacle));
+        names.collect::<Vec<_>>()
     };
     let lacking = |ability, obstacle| {
         named(obstacle, &|node| {

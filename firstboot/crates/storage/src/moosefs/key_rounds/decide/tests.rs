@@ -60,7 +60,7 @@ impl SimulatedCluster {
     }
 
     fn advance(&mut self) -> Decision {
-        let facts = Vec::from_iter(self.nodes.iter().map(|node| node.facts.clone()));
+        let facts: Vec<_> = self.nodes.iter().map(|node| node.facts.clone()).collect();
         let decision = decide(&self.round, self.newest_key, &facts);
         if let Decision::Begin(next) = &decision {
             // The file's format has a limit of keys.
