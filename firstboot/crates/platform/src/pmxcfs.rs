@@ -88,6 +88,8 @@ pub mod cias {
     pub const TAKEN_DIR: &str = "/etc/pve/priv/cias/taken";
     pub const NO_TAKEOVER_DIR: &str = "/etc/pve/priv/cias/no-takeover";
     pub const HA_RESOURCES_DIR: &str = "/etc/pve/priv/cias/ha-resources";
+    /// The guests that were nodes of the cluster when guests were first kept off the nodes' addresses.
+    pub const NODE_GUESTS: &str = "/etc/pve/priv/cias/node-guests.json";
     pub const SET_ASIDE_DIR: &str = "/etc/pve/priv/cias/set-aside";
 
     pub const GATEWAY_VERSIONS_DIR: &str = "/etc/pve/priv/cias/gateway";
@@ -104,9 +106,14 @@ pub mod cias {
     pub const CHUNKSERVER_AUTH: &str = "/etc/pve/priv/cias/chunkserver-auth";
     pub const OPEN_MOUNTS_DIR: &str = "/etc/pve/priv/cias/open-mounts";
     pub const MOOSEFS_CREATED: &str = "/etc/pve/priv/cias/moosefs-founded";
+    /// The storage key that the nodes are to have. Without this file, they make a new one.
+    pub const NEWEST_STORAGE_KEY: &str = "/etc/pve/priv/cias/storage-key/newest";
+    /// Which storage keys the nodes send and accept now.
+    pub const STORAGE_KEY_ROUND: &str = "/etc/pve/priv/cias/storage-key/round";
 
     pub const FORMER_KEYS: &str = "/etc/pve/priv/cias/former-keys";
     pub const UNFINISHED_UPDATE: &str = "/etc/pve/priv/cias/update.json";
+    pub const UNFINISHED_COMMANDS_DIR: &str = "/etc/pve/priv/cias/unfinished";
     pub const LAST_UPGRADE: &str = "/etc/pve/priv/cias/upgrade";
 
     /// The storages as CIAS has last defined them.
@@ -150,6 +157,11 @@ pub mod cias {
     /// The public keys that `node` publishes.
     pub fn node_keys(node: &str) -> String {
         super::node_file(node, "cias-keys.json")
+    }
+
+    /// How far `node` has come with the storage key.
+    pub fn node_key_report(node: &str) -> String {
+        super::node_file(node, "cias-storage-key.json")
     }
 
     /// The names of the bridges that `node` has.

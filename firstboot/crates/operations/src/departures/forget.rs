@@ -22,6 +22,7 @@ use cias_platform::pmxcfs;
 use cias_platform::pmxcfs::cias::{PENDING_REMOVALS, REMOVED_NODES_DIR};
 use cias_state::catalog;
 use cias_storage::moosefs::chunks::MetadataClient;
+use cias_storage::moosefs::key_rounds;
 use nix::fcntl::Flock;
 use serde::{Deserialize, Serialize};
 
@@ -227,6 +228,8 @@ pub(super) fn forget_node(
         done.follow_ups.extend(end_ha_maintenance(local_node, name));
         remove_from_conf(local_node, name)?;
     }
+    // The server keeps its copy of the storage key, and can no longer read the next one.
+    key_rounds::ask_for_new_key(root)?;
 
     done.follow_ups
         .extend(arm_after_departure(local_node, name)?);
@@ -372,6 +375,7 @@ fn clean_up_after(
             .map(|file| format!("{kept}/{file} is of a guest whose disks are on {name}")),
     );
 
+    cias_health::alerts::hand_alerts_to_master(root, name)?;
     for entry in catalog::cluster_entries_of(name) {
         files::remove(&root.path(&entry))?;
     }
