@@ -392,7 +392,8 @@ fn a_person_gets_the_workstations_settings_and_a_script_does_not() {
         assert!(seen.contains("code 0\n"), "{seen}");
         let loaded = cias_site::load(&dir.path().join("site.toml")).unwrap().site;
         let (site, network, admins) = (loaded.site, loaded.network, loaded.status_page);
-        let admins = Vec::from_iter(admins.admin_networks.iter().map(ToString::to_string));
+        let admins = admins.admin_networks.iter().map(ToString::to_string);
+        let admins: Vec<String> = admins.collect();
         let names = [site.cluster_name, site.timezone, site.keyboard].join(" ");
         format!("{names} {} {} {admins:?}", network.gateway, network.lan)
     };
