@@ -101,7 +101,8 @@ Examples:
     /// Serve the status page and the metrics on port 8007
     ///
     /// The page is read-only. Only the nodes and `status_page.admin_networks` in site.toml may
-    /// connect. init keeps this server running. It starts as root, opens its log,
+    /// connect. Outside `admin_networks`, the details need the link that `cias status` prints.
+    /// init keeps this server running. It starts as root, opens its log,
     /// /var/log/cias/status-page.log, and continues as the user `nobody`.
     #[command(after_long_help = "\
 Exit codes: 0 its program was replaced; 1 not root; 6 it runs already.

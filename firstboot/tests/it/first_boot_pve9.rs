@@ -222,7 +222,9 @@ fn the_support_bundle_has_the_journal_without_its_secrets() {
     let key = site_with("").secrets.key;
     node.stub(
         "journalctl",
-        Some(&format!("echo 'corosync[7]: link down {key}'")),
+        Some(&format!(
+            "echo 'CRON[9]: mysql -pX'; echo 'corosync[7]: link down {key}'"
+        )),
     );
 
     let bundle = node.path("bundle.tar.gz");

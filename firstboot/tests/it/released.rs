@@ -177,6 +177,7 @@ fn a_server_that_the_release_installed_is_not_installed_again() {
 #[test]
 fn each_json_field_that_the_release_printed_is_still_there() {
     let founder = node_from_release("founder");
+    founder.stub("sendmail", Some(crate::notify::ACCEPTING_SENDMAIL));
     let bundle = founder.path("bundle.tar.gz");
     for (name, args) in [
         ("enrol-list", &["enrol", "list", "--json"][..]),

@@ -205,6 +205,12 @@ fn check_iso(release: &Path) {
 #[test]
 fn each_json_field_that_the_release_printed_is_still_there() {
     let fixture = MirrorBench::new();
+    // The release's `init` proposed a network, and a section that has only defaults is not printed.
+    let site = fixture.bench.path().join("site.toml");
+    let text = fs::read_to_string(&site).unwrap();
+    let text = text.replace("admin_networks = []", "admin_networks = ['10.0.0.0/24']");
+    fs::write(&site, text).unwrap();
+
     let resolve = ["resolve", "--json", "--iso", "in.iso", "packages.toml"];
     let has = release::has_all_fields;
     has(

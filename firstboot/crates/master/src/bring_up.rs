@@ -121,7 +121,10 @@ fn start_network_and_services(system: &System, site: &Site, addresses: &[Ipv4Add
     // The boot script also runs the stage *provision*, whose join would unmount /etc/pve while
     // pve-cluster is starting.
     let _lock = files::try_lock(&system.root.path(journal::JOURNAL_LOCK_FILE), || {
-        "`cias run` is at work on this node, and the services are started after it".to_owned()
+        format!(
+            "`cias run` is at work on this node (it holds {}), and the services are started after it",
+            journal::JOURNAL_LOCK_FILE
+        )
     })?;
 
     StepObserver::new(system).observe(

@@ -141,6 +141,16 @@ pub(crate) fn relay_password(text: &str) -> Validated<String> {
     )
 }
 
+/// The SHA-256 fingerprint of a certificate, in capitals.
+pub fn certificate_fingerprint(text: &str) -> Validated<String> {
+    let is_byte = |part: &str| part.len() == 2 && part.chars().all(|c| c.is_ascii_hexdigit());
+    accept_if(
+        text.split(':').count() == 32 && text.split(':').all(is_byte),
+        &text.to_ascii_uppercase(),
+        "32 pairs of hexadecimal digits with colons, as `openssl x509 -noout -fingerprint -sha256` prints them",
+    )
+}
+
 /// An HTTP or HTTPS URL.
 pub fn url(text: &str) -> Validated<String> {
     let rest = ["http://", "https://"]

@@ -127,6 +127,20 @@ fn the_upgrade_ends_only_a_maintenance_that_it_has_begun() {
 }
 
 #[test]
+fn a_turn_that_has_ended_gives_the_upgrade_no_claim_on_a_later_maintenance() {
+    for words in ["maintenance off b", "maintenance on b"] {
+        let node = node_with_old_mount(&[Alive, Alive], SHARED_DISK);
+        let record = json!({"coordinator": "a", "current": "b", "remaining": [], "replaces_mounts": true, "saved_at": 0});
+        node.put(RECORD, record.to_string());
+
+        assert_prints(&node, words, 0, &[]);
+
+        let record: serde_json::Value = serde_json::from_str(&node.read(RECORD)).unwrap();
+        assert!(record["current"].is_null(), "cias {words}: {record}");
+    }
+}
+
+#[test]
 fn a_guest_that_left_without_consent_is_not_shut_down_to_come_back() {
     let node = node_with_old_mount(&[Alive], MIXED_DISKS);
     // This process plays the VM, which holds the lock on its pid file.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use cias_cluster::peers::{self, ClusterPeer};
-use cias_cluster::voting::view::ElectorView;
+use cias_cluster::voting::view::{ElectorView, FailoverReport};
 use cias_election::master::state::ElectorPhase;
 use cias_guests::outlook;
 use cias_host::clock;
@@ -20,7 +20,7 @@ use cias_status_page::problem::{FindingKind, NO_MASTER_PROBLEM, Problem, UNREACH
 use cias_status_page::promises::PromiseState;
 
 use super::{Check, Outcome, ProbedNode, warning};
-use crate::status::votes::ElectionStatus;
+use crate::status::votes::{ElectionStatus, failover_warning};
 
 /// How long a boot, or the second node's join, may leave a node without the others.
 const FORMING_TIME: Duration = Duration::from_mins(3);
@@ -210,7 +210,12 @@ pub(crate) fn describe_no_master(root: &Sysroot) -> String {
     } else {
         "guests with a disk on MooseFS may wait"
     };
-    format!("no Master is heard: {effect}")
+    let reason = ElectorView::read_fresh(root)
+        .and_then(|view| failover_warning(&view, &FailoverReport::read_last(root)));
+    match reason {
+        Some(reason) => format!("no Master is heard: {effect}; {reason}"),
+        None => format!("no Master is heard: {effect}"),
+    }
 }
 
 #[expect(clippy::unnecessary_wraps, reason = "the signature of every probe")]

@@ -66,6 +66,10 @@ impl DiskRecord {
         self.mounts.get(mount_point).copied()
     }
 
+    pub fn is_draining(&self) -> bool {
+        self.mounts.values().any(|it| *it == MountState::Draining)
+    }
+
     pub fn set_state(root: &Sysroot, mount_point: &str, state: MountState) -> Result<()> {
         Self::update(root, |record| {
             record.mounts.insert(mount_point.to_owned(), state);
