@@ -45,6 +45,7 @@ pub(super) const CORE: &[&str] = &[
     "doctor-guests",
     "two-histories",
     "declared-storage@9",
+    "mail-relay",
     "models",
     "simulated-masters",
 ];

@@ -47,7 +47,7 @@ const DUMP_STATE_COMMAND: &str = "cias status --verbose; tail -v /run/cias/*.jso
 
 /// Makes the site restore local guests within the length of a fault. By default that takes half an
 /// hour.
-const RESTORE_EARLY: &str = r"sed -i 's/^\[guests\]$/&\nrestore_minutes = 1/' /etc/cias/site.toml && grep ^restore_minutes /etc/cias/site.toml";
+const RESTORE_EARLY: &str = r"sed -i 's/^restore_minutes = .*/restore_minutes = 1/' /etc/cias/site.toml && grep ^restore_minutes /etc/cias/site.toml";
 
 /// What `--two-networks` adds to the site file.
 const SECOND_NETWORK: &str = "

@@ -93,12 +93,6 @@ pub(crate) fn postpone_backups(site: &mut DocumentMut) {
     }
 }
 
-/// Whether the site has `moosefs.closed`, which releases up to 0.3.0 do not know.
-pub(crate) fn decides_storage_access(site: &DocumentMut) -> bool {
-    site.get("moosefs")
-        .is_some_and(|section| section.get("closed").is_some())
-}
-
 /// Whether the doctor's `line` names guests that no healthy cluster of `count` nodes can protect.
 fn is_limit_of_failover(line: &str, count: usize) -> bool {
     count < 3 && line.contains("needs three votes")
@@ -140,10 +134,7 @@ impl<'n> Rack<'n> {
         if site.contains_key("power") {
             site["power"]["targets"] = value(toml_edit::Array::from_iter([INTERNET_ADDRESS]));
         }
-        if decides_storage_access(&site) {
-            site["moosefs"]["clients"] =
-                value(toml_edit::Array::from_iter([METADATA_CLIENT_ADDRESS]));
-        }
+        site["moosefs"]["clients"] = value(toml_edit::Array::from_iter([METADATA_CLIENT_ADDRESS]));
         Self::with_site(lab, net, name, image, site)
     }
 
@@ -399,8 +390,6 @@ impl<'n> Rack<'n> {
         let is_copying = line.contains("too few copies: MooseFS");
         let is_set_aside =
             line.contains("cias revert") && self.count_mails(&["has set the disks of guest"]) > 0;
-        let is_old_site =
-            line.contains("the storage is open") && !decides_storage_access(&self.site);
         let is_own_moosefs = line.starts_with("note: your own MooseFS")
             && self.lab.base.variant == ImageVariant::OwnStorage;
         let is_verdict = line.starts_with("nothing is wrong") || line.starts_with("pending: ");
@@ -409,11 +398,7 @@ impl<'n> Rack<'n> {
             .iter()
             .any(|text| line.contains(text));
 
-        (is_verdict && !has_new_fault)
-            || is_copying
-            || is_set_aside
-            || is_old_site
-            || is_own_moosefs
+        (is_verdict && !has_new_fault) || is_copying || is_set_aside || is_own_moosefs
     }
 
     /// Waits until `attempt` succeeds. After the timeout its last error is returned.

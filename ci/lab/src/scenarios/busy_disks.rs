@@ -68,7 +68,7 @@ pub(crate) fn busy_disks(lab: &Lab) -> Result<()> {
     asserts::wait_until_done(&run, &mut guest)?;
     let node = run.node();
     node.run(START_USING_DISKS)?;
-    node.run("sed -i '/^first_setup_only/d; s/^# wipe = .*/wipe = \"all\"/' /etc/cias/site.toml && grep -q '^wipe = \"all\"' /etc/cias/site.toml")?;
+    node.run("sed -i 's/^# first_setup_only = .*/first_setup_only = false/; s/^# wipe = .*/wipe = \"all\"/' /etc/cias/site.toml && grep -q '^wipe = \"all\"' /etc/cias/site.toml")?;
     guest.wait_until("clean array", BOOT_TIMEOUT, |_| {
         let state = run.node().run("cat /sys/block/md7/md/array_state")?;
         Ok((state == "clean").then_some(()))

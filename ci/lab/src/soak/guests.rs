@@ -29,14 +29,17 @@ const RESTORE_AT_ONCE: SiteKey = ("guests", "restore_minutes = 0");
 
 const LEAVE_GUESTS: SiteKey = ("guests", "takeover = \"leave\"");
 
-/// Adds `keys` to the site file of one node, and waits until its daemons have started again with
+/// Sets `keys` in the site file of one node, and waits until its daemons have started again with
 /// them.
 fn add_site_keys(round: &SoakRound, index: usize, keys: &[SiteKey]) -> Result<()> {
     let node = &round.nodes[index];
     let daemons = node.run(&format!("echo {ELECTOR_PID} {FAILOVER_MANAGER_PID}"))?;
     let edits: Vec<String> = keys
         .iter()
-        .map(|(section, line)| format!(r"-e '/^\[{section}\]$/a {line}'"))
+        .map(|(section, line)| {
+            let key = line.split(' ').next().unwrap_or_default();
+            format!(r"-e '/^{key} = /d' -e '/^\[{section}\]$/a {line}'")
+        })
         .collect();
     node.run(&format!("sed -i {} {SITE_FILE} && sync", edits.join(" ")))?;
 

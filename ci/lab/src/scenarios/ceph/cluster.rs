@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use crate::backends::qemu::guest::QemuGuest;
 use crate::ceph::CephSite;
-use crate::rack::{GuestTraces, Rack, STATUS_PAGE_PORT};
+use crate::rack::{GuestTraces, Rack};
 use crate::wait;
 
 const WAIT_TIMEOUT: Duration = Duration::from_mins(6);
@@ -168,7 +168,7 @@ impl CephCluster<'_> {
 
     /// The verdict and the findings of a server's status page.
     pub(super) fn page_health(&self, index: usize) -> Result<Value> {
-        let line = format!("wget -qO- http://127.0.0.1:{STATUS_PAGE_PORT}/status.json");
+        let line = self.rack.shell().print_status_page("/status.json");
         let mut page: Value = serde_json::from_str(&self.rack.servers[index].run(&line)?)?;
         page["health"]["findings"] = page["findings"].take();
         Ok(page["health"].take())

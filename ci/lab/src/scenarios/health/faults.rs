@@ -63,7 +63,7 @@ pub(super) const FIRST: &[Fault] = &[
         id: "mail@pve-rack-a-1-1",
         text: "alarms by mail are stuck",
         server: 1,
-        cause: "iptables -w -I OUTPUT -p tcp --dport 25 -j REJECT && cias notify test",
+        cause: "iptables -w -I OUTPUT -p tcp --dport 25 -j REJECT && { cias notify test; [ $? = 6 ]; }",
         repair: "iptables -w -D OUTPUT -p tcp --dport 25 -j REJECT",
     },
     Fault {

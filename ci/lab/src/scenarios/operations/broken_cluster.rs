@@ -200,7 +200,7 @@ pub(crate) fn pmxcfs_dead(rack: &mut Rack) -> Result<()> {
 
 /// Makes a node freeze its local guests as soon as its lease ends.
 const FREEZE_LOCAL_GUESTS: &str =
-    r"sed -i 's/^\[guests\]$/&\nrestore_minutes = 0/' /etc/cias/site.toml";
+    "sed -i 's/^restore_minutes = .*/restore_minutes = 0/' /etc/cias/site.toml";
 
 /// When corosync ends, pmxcfs keeps its last state. Nothing may act on that state.
 pub(crate) fn cman_dead(rack: &mut Rack) -> Result<()> {
@@ -257,7 +257,9 @@ fn frozen_master_spares_a_guest_that_it_does_not_know(rack: &Rack) -> Result<()>
 
     // The doctor reports a site file that differs from the others.
     if !rack.has_ha_manager() {
-        rack.edit_site("sed -i '/^restore_minutes = 0$/d' /etc/cias/site.toml")?;
+        rack.edit_site(
+            "sed -i 's/^restore_minutes = 0$/restore_minutes = \"auto\"/' /etc/cias/site.toml",
+        )?;
     }
     rack.wait_until_healthy(3)
 }

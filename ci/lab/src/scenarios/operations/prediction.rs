@@ -8,7 +8,7 @@ use fastrand::Rng;
 use serde_json::Value;
 
 use crate::node_shell::define_guest_command;
-use crate::rack::{NODE_NAMES, Rack, STATUS_PAGE_PORT};
+use crate::rack::{NODE_NAMES, Rack};
 use crate::scenarios::power_cuts::seed;
 
 /// What an administrator does to the running VM `$id`. `add` appends a line to its configuration.
@@ -242,20 +242,15 @@ fn read_settled_prediction(
     victim: usize,
     changes: &BTreeMap<u32, String>,
 ) -> Result<Prediction> {
-    let fetch = |index: usize, path: &str| {
-        let print_url = rack.shell().print_url;
-        rack.servers[index].run(&format!(
-            "{print_url} http://127.0.0.1:{STATUS_PAGE_PORT}/{path}"
-        ))
-    };
+    let fetch = |index: usize, path| rack.servers[index].run(&rack.shell().print_status_page(path));
     let prediction = parse(&rack.servers[observer].run("cias status --json")?)?;
-    let on_page = parse(&fetch(observer, "status.json")?)?;
+    let on_page = parse(&fetch(observer, "/status.json")?)?;
     ensure!(
         on_page == prediction,
         "the page says {on_page:?}, and `cias status` {prediction:?}"
     );
 
-    let metrics = fetch(rack.master_and_term()?.0, "metrics")?;
+    let metrics = fetch(rack.master_and_term()?.0, "/metrics")?;
     let running = running_guests(rack, victim)?;
     for (id, outcome) in &prediction {
         let sample = format!("cias_guest_failover{{vmid=\"{id}\",outcome=\"{outcome}\"");

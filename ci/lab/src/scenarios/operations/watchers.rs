@@ -55,7 +55,9 @@ pub(crate) fn site_maintenance(rack: &mut Rack) -> Result<()> {
 /// The watcher restores the local guests of a dead node, and removes it once none is left. Where
 /// nothing has frozen those guests, it leaves the restore to `cias dead`.
 pub(crate) fn watcher_restores(rack: &mut Rack) -> Result<()> {
-    rack.edit_site("sed -i 's/^\\[watch\\]$/&\\nminutes = 1/' /etc/cias/site.toml")?;
+    rack.edit_site(
+        "sed -i '/^\\[watch\\]$/,/^minutes/s/^minutes = .*/minutes = 1/' /etc/cias/site.toml",
+    )?;
     for id in [102, 103] {
         start_guest(rack, 2, id, "local")?;
     }

@@ -187,7 +187,7 @@ pub(crate) fn no_successor(round: &mut SoakRound) -> Result<()> {
     for node in &round.nodes[1..] {
         node.run("service keepalived stop && rm /etc/keepalived/keepalived.conf")?;
     }
-    wait_for_status(round, 0, "the others have the priority 0")?;
+    wait_for_status(round, 0, "no node takes over: not")?;
 
     round.inject_lossy_fault(|round| round.power_off(0))?;
     assert_never_seen(round, 2, 20, "frozen guests", has_frozen_guests)?;
