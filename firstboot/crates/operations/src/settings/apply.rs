@@ -91,7 +91,7 @@ pub(crate) fn apply_text(
     let site = site_file::parse(local_node.root, &text)?;
     let closes_storage = changed_keys.contains("moosefs.closed") && site.moosefs.is_closed();
     if closes_storage {
-        crate::upgrades::finish::require_no_outside_mount(local_node.root, &site)?;
+        super::outside_mounts::require_no_outside_mount(local_node.root, &site)?;
         plan.follow_ups.push(
             "the firewall closes at once, and mounts need a password once every node has mounted again: `cias doctor` names those that are left".to_owned(),
         );
