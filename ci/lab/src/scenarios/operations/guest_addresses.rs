@@ -56,5 +56,7 @@ fn check_filter(rack: &Rack) -> Result<()> {
     for address in [rack.vip(), NODE_ADDRESSES[2]] {
         server.run_expecting(&claim(address), 1, &["100% packet loss"])?;
     }
+    // While the rules are flushed, a guest that kept this address would answer for the node.
+    server.run("ip -n guest address flush dev lan")?;
     Ok(())
 }

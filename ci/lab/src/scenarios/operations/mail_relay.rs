@@ -12,6 +12,7 @@ const START_RELAY: &str = r"cd /etc/postfix &&
     echo '!/^alerts@office.example$/ 553 not your sender' >senders &&
     echo 127.0.0.1:2587 inet n - n - - smtpd -o myhostname=relay.test -o content_filter=discard: \
         -o smtpd_tls_security_level=encrypt -o smtpd_tls_cert_file=$PWD/relay.pem -o smtpd_tls_key_file=$PWD/relay.key \
+        -o smtpd_relay_restrictions=permit_mynetworks,reject -o mynetworks=127.0.0.0/8 \
         -o smtpd_sender_restrictions=regexp:$PWD/senders >>master.cf &&
     mkdir -p /var/spool/postfix/etc &&
     echo 127.0.0.1 relay.test other.test | tee -a /etc/hosts >>/var/spool/postfix/etc/hosts &&

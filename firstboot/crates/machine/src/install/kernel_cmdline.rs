@@ -103,10 +103,16 @@ mod tests {
     #[test]
     fn the_sites_arguments_follow_the_kernels() {
         for (more, wanted) in [
-            ("", "ro quiet\n"),
-            ("filesystem = \"ext4\"", "ro quiet ext4\n"),
-            ("[disks]\nsystem_volume_gib = 50", "ro quiet minfree=55\n"),
-            ("hdsize = 100\nmaxvz = 20", "ro quiet hdsize=100 maxvz=20\n"),
+            ("", "ro quiet ext4\n"),
+            ("filesystem = \"ext3\"", "ro quiet\n"),
+            (
+                "[disks]\nsystem_volume_gib = 50",
+                "ro quiet ext4 minfree=55\n",
+            ),
+            (
+                "hdsize = 100\nmaxvz = 20",
+                "ro quiet ext4 hdsize=100 maxvz=20\n",
+            ),
         ] {
             assert_eq!(
                 with_site_args("ro quiet\n", &example_with(more)),
