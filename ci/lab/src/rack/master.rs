@@ -105,6 +105,7 @@ impl Rack<'_> {
 
     /// Waits until all servers run and pass both checks. Returns the Master and its term.
     pub(crate) fn wait_until_settled(&self) -> Result<(usize, u64)> {
+        reach_metadata_server(self.net)?;
         let count = self.servers.len();
         self.retry(|| {
             ensure!(self.running().count() == count, "a server is off");

@@ -8,7 +8,8 @@ use crate::rack::{NODE_NAMES, Rack};
 
 const FULL: usize = 1;
 
-const WRITE_TO_ETC_PVE: &str = "date >/etc/pve/written";
+/// A file in the bare mount point would keep pmxcfs from starting.
+const WRITE_TO_ETC_PVE: &str = "{ [ -e /etc/pve/local ] && date >/etc/pve/written; }";
 
 pub(crate) fn run(rack: &mut Rack) -> Result<()> {
     rack.slow_ha_manager_down()?;
