@@ -1,6 +1,6 @@
 //! Decides whether corosync may be restarted automatically, after it has ended, has an outdated
 //! configuration or stays split. On Proxmox VE 3.2 that means cman, which runs it. The same rules
-//! hold for a pmxcfs that has died or is stuck.
+//! hold for a pmxcfs that has died or is stuck, and for a restart that was interrupted.
 //!
 //! When corosync returns, pmxcfs compares its database with the cluster's and drops all changes of
 //! one side. So nothing restarts corosync by itself before the doctor has seen that the nodes have
@@ -45,6 +45,7 @@ pub(crate) enum StackFault {
     CorosyncEnded,
     PmxcfsEnded,
     PmxcfsStuck,
+    RestartInterrupted,
 }
 
 impl StackFault {
@@ -52,6 +53,7 @@ impl StackFault {
         match self {
             Self::CorosyncEnded => cluster::of(root).daemon(),
             Self::PmxcfsEnded | Self::PmxcfsStuck => "pmxcfs",
+            Self::RestartInterrupted => "the cluster stack",
         }
     }
 
@@ -60,6 +62,7 @@ impl StackFault {
         match self {
             Self::CorosyncEnded | Self::PmxcfsEnded => "ended",
             Self::PmxcfsStuck => "stopped taking writes",
+            Self::RestartInterrupted => "been left by an interrupted repair",
         }
     }
 }
@@ -73,6 +76,7 @@ pub(crate) fn restart(system: &System, site: &Site, fault: StackFault) -> Result
         StackFault::CorosyncEnded => daemon::start_and_wait(system),
         StackFault::PmxcfsEnded => pmxcfs_crash::restart(system),
         StackFault::PmxcfsStuck => stack::restart_pmxcfs(system),
+        StackFault::RestartInterrupted => stack::finish_restart(system),
     }
 }
 
@@ -90,6 +94,7 @@ fn prepare_restart(system: &System, site: &Site, fault: StackFault) -> Result<Ve
         StackFault::CorosyncEnded => compare::obstacle_to_corosync_start(&findings, &me),
         StackFault::PmxcfsEnded => compare::obstacle_to_pmxcfs_start(&findings, &me),
         StackFault::PmxcfsStuck => compare::obstacle_to_pmxcfs_restart(&findings, &me),
+        StackFault::RestartInterrupted => compare::doubt_about_history(&findings, &me),
     };
     if let Some(obstacle) = obstacle {
         return Err(
@@ -242,6 +247,7 @@ mod tests {
                 StackFault::CorosyncEnded,
                 StackFault::PmxcfsEnded,
                 StackFault::PmxcfsStuck,
+                StackFault::RestartInterrupted,
             ] {
                 assert_fails(
                     restart(&fake.on(tree.root()), &example_site(), fault),

@@ -31,6 +31,9 @@ pub(crate) fn start(root: &Sysroot) {
     spawn_watcher(root, StackFault::PmxcfsStuck, |system| {
         pmxcfs_crash::is_stuck(&system.root)
     });
+    spawn_watcher(root, StackFault::RestartInterrupted, |system| {
+        stack::is_restart_interrupted(&system.root)
+    });
 }
 
 fn spawn_watcher(
@@ -97,7 +100,9 @@ fn restart_and_notify(system: &System, fault: StackFault) -> Result<()> {
 
     let (service, log_file) = match fault {
         StackFault::CorosyncEnded => (name, cluster::of(root).log_file()),
-        StackFault::PmxcfsEnded | StackFault::PmxcfsStuck => (stack::PMXCFS_SERVICE, None),
+        StackFault::PmxcfsEnded | StackFault::PmxcfsStuck | StackFault::RestartInterrupted => {
+            (stack::PMXCFS_SERVICE, None)
+        }
     };
     let system_log = init::log_advice(root, service);
     let advice = match log_file {

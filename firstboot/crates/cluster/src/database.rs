@@ -8,6 +8,7 @@ use cias_host::files;
 use cias_host::system::{Sysroot, System};
 use cias_platform::cluster::database::{MembershipFiles, set_aside};
 use cias_platform::cluster::{ha_fencing, stack};
+use cias_platform::interruption;
 use cias_state::journal;
 use nix::fcntl::Flock;
 
@@ -39,8 +40,10 @@ pub fn lock_journal(system: &System) -> Result<Flock<File>> {
 pub fn restart_stack(system: &System) -> Result<()> {
     let _journal_lock = lock_journal(system)?;
     ha_fencing::while_disarmed(system, || {
-        stack::stop(system)?;
-        stack::start(system)
+        interruption::marked(&system.root, stack::RESTART_MARKER, || {
+            stack::stop(system)?;
+            stack::start(system)
+        })
     })?;
     stack::start_failed_services(system)
 }
@@ -55,15 +58,18 @@ pub fn replace_database(
     let root = &system.root;
     let _journal_lock = lock_journal(system)?;
     ha_fencing::while_disarmed(system, || {
+        // The agent must not start pmxcfs on a database that is half replaced.
+        files::remove(&root.path(stack::RESTART_MARKER))?;
         stack::stop(system)?;
 
         let backup_dir = create_backup_dir(root, occasion)?;
         set_aside(root, &backup_dir)?;
         if let Some(membership) = membership {
             membership.install(root)?;
+            interruption::marked(root, stack::RESTART_MARKER, || stack::start(system))?;
+        } else {
+            stack::start(system)?;
         }
-
-        stack::start(system)?;
         Ok(backup_dir)
     })
 }

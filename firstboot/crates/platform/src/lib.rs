@@ -22,6 +22,7 @@ pub mod fencing;
 pub mod guests;
 pub mod init;
 pub mod installer;
+pub mod interruption;
 pub mod iptables;
 pub mod keepalived;
 pub mod network;

@@ -8,9 +8,10 @@ use cias_host::system::{Sysroot, System};
 
 use super::liveness::{self, NotLive};
 use super::members::Members;
-use super::stack::restart_pmxcfs;
+use super::stack::{RESTART_MARKER, restart_pmxcfs};
 use super::{ha_fencing, processes};
 use crate::init::{self, ServiceAction};
+use crate::interruption;
 
 /// While this file exists, only an administrator starts the daemon, or a pmxcfs that has died. A
 /// reboot removes it.
@@ -110,8 +111,13 @@ pub fn restart_to_end_split(system: &System) -> Result<()> {
 
 fn restart(system: &System, pause: Duration) -> Result<()> {
     let root = &system.root;
+    super::of(root).require_stoppable(root)?;
+    interruption::marked(root, RESTART_MARKER, || stop_and_start(system, pause))
+}
+
+fn stop_and_start(system: &System, pause: Duration) -> Result<()> {
+    let root = &system.root;
     let stack = super::of(root);
-    stack.require_stoppable(root)?;
 
     // While pveproxy starts, `pvecm updatecerts` waits for quorum. pmxcfs reports that before it has
     // caught up, so the command would write the old list of root's keys over the cluster's.
@@ -170,6 +176,34 @@ mod tests {
             r#"{"nodename": "a", "version": 0}"#,
         );
         assert!(!has_exited(&booting.root()));
+    }
+
+    #[test]
+    fn a_restart_that_has_died_is_finished_once_unless_pmxcfs_has_run_alone() {
+        use crate::cluster::{pmxcfs_crash, stack};
+
+        let tree = quorate_member();
+        let root = tree.root();
+        let dies = Fake::default().does("service cman stop", || {
+            std::panic::resume_unwind(Box::new(()));
+        });
+        let restart = || restart_after_absence(&dies.on(tree.root()));
+        assert!(std::panic::catch_unwind(std::panic::AssertUnwindSafe(restart)).is_err());
+
+        let started = tree.root();
+        let fake = Fake::default().does("service cman start", move || run_corosync(&started));
+        let alone = root.path(pmxcfs_crash::LOCAL_MODE_MARKER);
+        put(&alone, "");
+        stack::finish_restart(&fake.on(tree.root())).unwrap_err();
+        assert_eq!(fake.lines(), [""; 0]);
+
+        cias_host::files::remove(&alone).unwrap();
+        stack::finish_restart(&fake.on(tree.root())).unwrap();
+        assert_eq!(
+            fake.lines()[..2],
+            ["service pve-cluster restart", "service cman start"]
+        );
+        assert!(!stack::is_restart_interrupted(&root));
     }
 
     #[test]

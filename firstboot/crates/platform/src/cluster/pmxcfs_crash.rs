@@ -14,7 +14,7 @@ pub(super) const PID_FILE: &str = "/var/run/pve-cluster.pid";
 
 /// Exists if the last pmxcfs that was seen ran as `pmxcfs -l`. Its database may have a history of
 /// its own, which must not meet the cluster's.
-const LOCAL_MODE_MARKER: &str = "/run/cias/pmxcfs-ran-alone";
+pub(super) const LOCAL_MODE_MARKER: &str = "/run/cias/pmxcfs-ran-alone";
 
 /// Records whether the running pmxcfs, if there is one, is in local mode. Call this regularly.
 pub fn record_mode(root: &Sysroot) -> Result<()> {

@@ -11,8 +11,9 @@ use cias_host::wait::Wait;
 use cias_host::{files, logging, mounts};
 
 use super::members::Members;
-use super::{pmxcfs_crash, processes};
+use super::{daemon, liveness, pmxcfs_crash, processes};
 use crate::init::{self, ServiceAction};
+use crate::interruption;
 use crate::pmxcfs::MOUNT_POINT;
 use crate::pmxcfs::synthetic::LOCK_TIMEOUT;
 
@@ -23,6 +24,9 @@ pub const PMXCFS_SERVICE: &str = "pve-cluster";
 pub const DATABASE_READERS: [&str; 4] = ["pvedaemon", "pveproxy", "pvestatd", "spiceproxy"];
 
 const MOUNT_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Marks a restart of pmxcfs or the daemon, during which the database is whole and is to be kept.
+pub const RESTART_MARKER: &str = "/run/cias/stack-restart";
 
 /// Starts pmxcfs, and waits until `/etc/pve` is mounted.
 pub fn start_pmxcfs(system: &System) -> Result<()> {
@@ -139,4 +143,35 @@ pub fn start(system: &System) -> Result<()> {
 
     super::of(&system.root).start_after_pmxcfs(system)?;
     restart_services(system, &DATABASE_READERS)
+}
+
+/// Whether a restart was cut short, and nobody has run `pmxcfs -l` since.
+pub fn is_restart_interrupted(root: &Sysroot) -> bool {
+    interruption::has_happened(root, RESTART_MARKER)
+        && !root.exists(pmxcfs_crash::LOCAL_MODE_MARKER)
+}
+
+/// Starts what an interrupted restart has left stopped. After a failure that is still due.
+pub fn finish_restart(system: &System) -> Result<()> {
+    let root = &system.root;
+    ensure!(
+        is_restart_interrupted(root),
+        "another repair has taken the restart over"
+    );
+    if !processes::is_running(root, "pmxcfs") {
+        unmount_dead_pmxcfs(system)?;
+        // Not `start`: see `pmxcfs_crash::restart`.
+        restart_pmxcfs(system)?;
+    }
+    let had_daemon = processes::is_running(root, "corosync");
+    super::of(root).start_after_pmxcfs(system)?;
+    if !had_daemon {
+        daemon::start_and_wait(system)?;
+    }
+
+    // pveproxy publishes root's keys when it starts, so pmxcfs should have caught up.
+    liveness::wait_until(system.runner, MOUNT_TIMEOUT, || liveness::is_writable(root))?;
+    restart_services(system, &DATABASE_READERS)?;
+    start_failed_services(system)?;
+    files::remove(&root.path(RESTART_MARKER))
 }
