@@ -29,6 +29,7 @@ mod later_disks;
 mod master_role;
 mod multicast;
 mod networks;
+mod new_defaults;
 mod nic_probing;
 mod nics;
 mod notify;

@@ -20,6 +20,12 @@ pub const REBUILD_JOURNAL: &str = "/var/lib/cias/rebuild.json";
 
 pub const RECOVERY_JOURNAL: &str = "/var/lib/cias/recovery.json";
 
+/// In `/run`, because the `cias run` of a boot finishes an addition.
+pub const DISK_ADDITION_MARKER: &str = "/run/cias/disk-addition";
+
+/// Not a record in `/etc/pve`, because a repair needs no quorum there.
+pub const REPAIR_MARKER: &str = "/var/lib/cias/chunk-repair";
+
 fn record_file(command: &str) -> String {
     format!("{UNFINISHED_COMMANDS_DIR}/{}", command.replace(' ', "_"))
 }
@@ -29,6 +35,11 @@ fn record_file(command: &str) -> String {
 pub fn begin(root: &Sysroot, command: &str, node: &str) -> Result<()> {
     pmxcfs::write_shared(&root.path(&record_file(command)), node)?;
     durability::sync_pmxcfs(root)
+}
+
+/// Whether any node has begun `command`, and none has finished it.
+pub fn is_begun(root: &Sysroot, command: &str) -> Result<bool> {
+    root.try_exists(&record_file(command))
 }
 
 /// Without a record, `/etc/pve` is not written to.

@@ -6,8 +6,10 @@ use cias_guests::set_aside;
 use cias_guests::takeover::site_maintenance;
 use cias_host::files;
 use cias_host::system::{Sysroot, System};
+use cias_platform::interruption;
 use cias_state::unfinished::{
-    self, COORDINATOR_LOCK, REBUILD_JOURNAL, RECOVERY_JOURNAL, ROTATION_IN_PROGRESS, STEP_LOCK,
+    self, COORDINATOR_LOCK, DISK_ADDITION_MARKER, REBUILD_JOURNAL, RECOVERY_JOURNAL, REPAIR_MARKER,
+    ROTATION_IN_PROGRESS, STEP_LOCK,
 };
 use cias_state::update::UpdateRecord;
 use cias_status_page::problem::{FindingKind, Problem};
@@ -51,7 +53,9 @@ pub(super) fn check_commands(system: &System, node: &ProbedNode) -> Result<Outco
     let problem = |command: &String| {
         let name = command.split(' ').nth(1).unwrap_or_default();
         let remedy = match name {
-            "disk" => "repeat it, or call it off with `cias disk add`",
+            "disk" if command.ends_with("remove") => {
+                "repeat it, or call it off with `cias disk add`"
+            }
             "leave" => "repeat it, or call it off with `cias maintenance off`",
             "update" => "repeat it, or give it up with `cias update --cancel`",
             "upgrade" if !command.ends_with("--finish") => {
@@ -77,10 +81,13 @@ fn begun_commands(root: &Sysroot, node: &ProbedNode) -> Result<Vec<String>> {
     let is_rotating = rotation.is_some_and(|text| text.contains(&node.site.secrets.key));
     // The drain for a maintenance writes a word into that file.
     let is_leaving = root.read_trimmed(DRAIN_MARKER).as_deref() == Some("");
+    let was_cut = |marker| interruption::has_happened(root, marker);
     for (command, has_begun) in [
         ("cias rotate", is_rotating),
         ("cias leave", is_leaving),
         ("cias disk remove", DiskRecord::read(root)?.is_draining()),
+        ("cias disk add", was_cut(DISK_ADDITION_MARKER)),
+        ("cias repair", was_cut(REPAIR_MARKER)),
         ("cias rebuild", root.try_exists(REBUILD_JOURNAL)?),
         ("cias recover", root.try_exists(RECOVERY_JOURNAL)?),
     ] {
@@ -170,6 +177,8 @@ mod tests {
             (ROTATION_IN_PROGRESS, "outdated", ""),
             (DRAIN_MARKER, "", "leave"),
             (DRAIN_MARKER, "maintenance", ""),
+            (DISK_ADDITION_MARKER, "", "disk"),
+            (REPAIR_MARKER, "", "repair"),
             (REBUILD_JOURNAL, "{}", "rebuild"),
             (RECOVERY_JOURNAL, "{}", "recover"),
             ("/var/lib/cias/disks.json", draining, "disk"),

@@ -3,7 +3,8 @@
 use anyhow::{Context, Result, ensure};
 use cias_host::outcome::ErrorClass;
 use cias_machine::facts::disks::format_gigabytes;
-use cias_platform::zfs;
+use cias_platform::{interruption, zfs};
+use cias_state::unfinished::DISK_ADDITION_MARKER;
 use cias_storage::ceph::disks::{OsdAddition, OsdDiskRemoval};
 use cias_storage::disks::DataDisks;
 use cias_storage::disks::record::{DiskRecord, MountState};
@@ -43,8 +44,10 @@ pub fn add(
         return Ok(plan);
     }
 
-    disks.add(local_node.system, &addition)?;
-    local_node.converge()?;
+    interruption::marked(local_node.root, DISK_ADDITION_MARKER, || {
+        disks.add(local_node.system, &addition)?;
+        local_node.converge()
+    })?;
     let point = &addition.mount_point;
     ensure!(
         is_usable(local_node, point)?,
@@ -99,13 +102,14 @@ fn add_osd(
         return Ok(plan);
     }
 
-    if !addition.run(local_node.system, &local_node.site)? {
-        plan.steps.push(
-            "the OSD follows once Ceph is ready: `cias status` shows what is missing".to_owned(),
-        );
-    }
-    // This ends the warning that the disk is not used.
-    local_node.converge()?;
+    interruption::marked(local_node.root, DISK_ADDITION_MARKER, || {
+        if !addition.run(local_node.system, &local_node.site)? {
+            let step = "the OSD follows once Ceph is ready: `cias status` shows what is missing";
+            plan.steps.push(step.to_owned());
+        }
+        // This ends the warning that the disk is not used.
+        local_node.converge()
+    })?;
     Ok(plan)
 }
 

@@ -7,6 +7,7 @@ use cias_host::outcome::ErrorClass;
 use cias_host::system::Sysroot;
 use cias_site::former_defaults::{self, is_former_release};
 use cias_site::installed::SITE_FILE;
+use cias_state::unfinished;
 
 use crate::common::local_node::{Confirmation, LocalNode};
 use crate::common::report::OperationReport;
@@ -31,9 +32,11 @@ pub fn run(local_node: &LocalNode, confirmation: Confirmation) -> Result<Operati
         changed_keys.extend(difference.changed_keys);
     }
 
-    if !changed_keys
-        .iter()
-        .any(|key| former_defaults::has_changed(key))
+    // An interrupted run may have given the last node the file, without applying it there.
+    if !unfinished::is_begun(local_node.root, local_node.command_line)?
+        && !changed_keys
+            .iter()
+            .any(|key| former_defaults::has_changed(key))
     {
         return Ok(OperationReport::from_steps([
             "all new defaults count already".to_owned(),

@@ -20,7 +20,9 @@ use anyhow::{Result, ensure};
 use cias_cluster::peers;
 use cias_host::mounts;
 use cias_host::outcome::ErrorClass;
+use cias_platform::interruption;
 use cias_platform::storage::MOOSEFS_MOUNT_POINT;
+use cias_state::unfinished::REPAIR_MARKER;
 use cias_storage::moosefs::detect;
 use cias_storage::moosefs::dialect::V1_6;
 use cias_storage::moosefs::file_health::{self, FileChunk};
@@ -60,6 +62,9 @@ pub fn run(
         plan.report.follow_ups.push(format!(
             "{unnamed} chunks without a valid copy were found in no file: those of deleted files vanish with the trash"
         ));
+    }
+    if plan.exchanges.is_empty() && confirmation != Confirmation::DryRun {
+        cias_host::files::remove(&local_node.root.path(REPAIR_MARKER))?;
     }
     if plan.report.lines().is_empty() {
         return Ok(OperationReport::from_steps(["no chunk lacks a valid copy"]));
@@ -239,14 +244,18 @@ fn execute(
         "the chunks have changed since the plan was made, and nothing was replaced: run the command again"
     );
 
-    for (node, exchange) in plan.exchanges {
-        // What was written during the last restart has only one copy.
-        nodes.wait_for_second_copies(local_node)?;
-        log::info!("{node} restarts its chunkserver");
-        let peer = peers::find(local_node.root, &node)?;
-        local_node.request(&peer, request::ExchangeChunks(exchange))?;
-        StorageNodes::when_settled(local_node, &nodes.connected)?;
-    }
+    // After a restart a damaged copy passes for valid, which ends the finding about its file.
+    interruption::marked(local_node.root, REPAIR_MARKER, || {
+        for (node, exchange) in plan.exchanges {
+            // What was written during the last restart has only one copy.
+            nodes.wait_for_second_copies(local_node)?;
+            log::info!("{node} restarts its chunkserver");
+            let peer = peers::find(local_node.root, &node)?;
+            local_node.request(&peer, request::ExchangeChunks(exchange))?;
+            StorageNodes::when_settled(local_node, &nodes.connected)?;
+        }
+        Ok(())
+    })?;
     local_node.wait_for(
         "MooseFS to accept the repaired chunks",
         SETTLE_TIMEOUT,
