@@ -6,7 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use cias_cluster::site_file;
+use cias_cluster::{peers, remote, site_file};
 use cias_host::files;
 use cias_host::system::{Sysroot, System};
 use cias_notify::mail;
@@ -147,6 +147,37 @@ fn plan_jobs(root: &Sysroot, site: &Site) -> Result<Option<JobPlan>> {
         },
     };
     JobPlan::read(root, &settings, || was_set_up(root)).map(Some)
+}
+
+/// On a storage without a limit, each node goes by its own `vzdump.conf`, which a job's limit would
+/// override. So such a storage is left to the administrator, unless all nodes say that they have none.
+fn keep_limits_of_nodes(system: &System, site: &Site) -> Result<()> {
+    let root = &system.root;
+    let property = storage::of(root).retention_property();
+    let Some(id) = &site.backup.storage else {
+        return Ok(());
+    };
+    let (record, plan) = plan_storages(root, site)?;
+    let is_limitless = |it: &Storage| !it.properties.contains_key(property);
+    if plan.applied.limits.get(id) != Some(&LimitOwner::Inherited)
+        || !defined_storages(root)?.get(id).is_some_and(is_limitless)
+    {
+        return Ok(());
+    }
+
+    let search = format!("! grep -s ^{property}: {VZDUMP_CONF}");
+    for peer in peers::all(root)? {
+        if peer.name == journal::read_identity(root)?.name {
+            continue;
+        }
+        let ask = remote::ssh_command(system, &peer)?.arg(&search);
+        if system.runner.output(&ask)?.code != 0 {
+            let mut applied = record.applied.clone();
+            applied.limits.insert(id.clone(), LimitOwner::Administrator);
+            return record.update(root, &applied);
+        }
+    }
+    Ok(())
 }
 
 /// Takes the inherited limits off the storages. Call this once our jobs have theirs.
@@ -324,6 +355,7 @@ impl Step for DefineStorages {
     fn apply(&self, system: &System) -> Result<Vec<String>> {
         let root = &system.root;
         create_records(root, &self.site)?;
+        keep_limits_of_nodes(system, &self.site)?;
 
         let (record, plan) = plan_storages(root, &self.site)?;
         for action in &plan.actions {
@@ -354,6 +386,8 @@ mod tests {
     use cias_platform::programs::Fake;
     use cias_site::from_text;
     use cias_site::testing::example;
+    use cias_state::testing::run_step_to_completion;
+    use serde_json::json;
 
     use super::*;
     use crate::moosefs::dialect::ALL_DIALECTS;
@@ -896,6 +930,28 @@ mod tests {
             edit(&tree, BACKUP_SCHEDULE, from, to);
             converge(&tree, &storages());
             assert_eq!(limits(&tree), wanted, "{limit} {to}");
+        }
+    }
+
+    #[test]
+    fn an_upgrade_keeps_the_limit_that_another_node_has_for_a_nas() {
+        // grep has found no limit, it has found one, and the node does not answer.
+        for (code, wanted) in [(0, "5 2 / 0 0"), (1, "5 - / 0 0"), (255, "5 - / 0 0")] {
+            let tree = cluster_of_0_5_0("1");
+            let root = tree.root();
+            let me = json!({"name": "m", "fqdn": "m", "address": "10.254.0.1"});
+            let state = json!({"schema": 1, "stages": [], "place": me});
+            let members = json!([{"name": "n", "address": "10.254.1.1", "in_maintenance": false}]);
+            for (file, content) in [(journal::JOURNAL_FILE, state), (peers::PEERS_FILE, members)] {
+                files::create_dir(files::parent_dir(&root.path(file)), 0o755).unwrap();
+                std::fs::write(root.path(file), content.to_string()).unwrap();
+            }
+            let mut step = storages();
+            step.site.backup.storage = Some("nas-1".to_owned());
+
+            let fake = pvesm(&tree).fails("ssh", code, "");
+            run_step_to_completion(&step, &fake.on(tree.root())).unwrap();
+            assert_eq!(limits(&tree), wanted, "{code}");
         }
     }
 
