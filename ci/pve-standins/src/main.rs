@@ -51,6 +51,7 @@ mod quorum;
 mod vma;
 mod wire;
 
+use std::io::Write;
 use std::process::ExitCode;
 
 use args::Args;
@@ -111,7 +112,8 @@ fn run_pve3(args: Args) -> anyhow::Result<u8> {
 
 /// Writes a line to the daemon's log.
 pub fn log(text: &str) {
-    eprintln!("{}: {text}", std::process::id());
+    // `eprintln!` would panic if the log is on a full disk, where syslog only loses the line.
+    let _ = writeln!(std::io::stderr(), "{}: {text}", std::process::id());
 }
 
 /// `uname -n` up to the first dot.
