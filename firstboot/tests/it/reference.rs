@@ -13,7 +13,7 @@ use cias_site::schema::{Effect, SITE_KEYS, SiteKey};
 const HEAD: &str = "# site.toml
 
 The site file holds the settings that all servers of one cluster share. `cias-builder init` writes it, and `cias-builder check` lists every mistake in it,
-including unknown keys. A warning about a default ends once you set that key to any value. In this minimal file, all other keys have their defaults:
+including unknown keys. In this minimal file, all other keys have their defaults:
 
 ```toml
 schema = 1

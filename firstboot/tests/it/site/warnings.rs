@@ -62,7 +62,7 @@ fn a_gateway_that_would_not_resolve_a_host_or_has_no_backup_gives_a_warning() {
         (
             "appliance",
             "[moosefs]\nenable = false\n",
-            Some("moosefs.enable: without MooseFS nothing backs up the gateway VM"),
+            Some("moosefs.enable: without MooseFS the gateway VM is backed up to its own node"),
         ),
     ] {
         let found = warnings(&format!("{head}{more}{gateway}\nkind = '{kind}'\n"));

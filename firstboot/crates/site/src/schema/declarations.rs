@@ -258,7 +258,7 @@ pub static SITE_KEYS: &[SiteKey] = &[
         .with_default(Number(0)),
 
     key("power.targets", AtOnce,
-        "addresses whose answer to a ping shows that the building has power")
+        "addresses whose answer to a ping shows that the building has power, without `ups_only`")
         .with_default(List(&["8.8.8.8"])).with_example("8.8.8.8"),
     key("power.ups", AtOnce,
         "UPS units to ask through NUT, besides those attached to the node; needs the package \
@@ -376,7 +376,7 @@ pub static SITE_KEYS: &[SiteKey] = &[
         .with_default(Number(86_400)),
     key("moosefs.closed", AtOnce,
         "whether [only the nodes and `clients`](../how-to/close-the-storage.md) reach MooseFS, and \
-         need a password")
+         need a key or a password")
         .with_default(Flag(true)).since("0.4.0"),
     key("moosefs.clients", AtOnce,
         "addresses or networks besides the nodes that may reach closed storage; by default none")

@@ -58,12 +58,15 @@ impl SiteValidator<'_> {
         }
     }
 
-    /// The gateway VM's backups go to `MooseFS`.
+    /// The gateway VM's backups go to `MooseFS`, or else where those of other guests go.
     fn warn_about_gateway_without_moosefs(&self) {
-        if !self.site.moosefs.enable && !self.site.ceph.enable && self.site.gateway.is_some() {
+        let site = self.site;
+        let has_other_place =
+            site.moosefs.enable || site.ceph.enable || site.backup.storage.is_some();
+        if site.gateway.is_some() && !has_other_place {
             self.findings.warn(
                 "moosefs.enable",
-                "without MooseFS nothing backs up the gateway VM, so it cannot be restored when its node dies: add a backup job for VM 100 to a NAS",
+                "without MooseFS the gateway VM is backed up to its own node, so it cannot be restored when that dies: set backup.storage",
             );
         }
     }
