@@ -28,7 +28,7 @@ fn claim(address: &str) -> String {
 
 pub(crate) fn run(rack: &mut Rack) -> Result<()> {
     let server = &rack.servers[HOST];
-    server.run(START_GUEST)?;
+    start_guest(rack)?;
     if rack.platform == Platform::Pve3 && server.run(HAS_TC_DROP).is_err() {
         rack.note("this kernel cannot filter as on 3.2, so only the node's complaint is checked");
         return rack.wait_for_mail(&["[guest-filter@", "could not keep guests"]);
@@ -43,8 +43,18 @@ pub(crate) fn run(rack: &mut Rack) -> Result<()> {
     server.power_on()?;
     rack.wait_on(HOST, IS_REACHABLE_BY_SSH)?;
     rack.wait_until_healthy(3)?;
-    server.run(START_GUEST)?;
+    start_guest(rack)?;
     check_filter(rack)
+}
+
+fn start_guest(rack: &Rack) -> Result<()> {
+    let server = &rack.servers[HOST];
+    server.run(START_GUEST)?;
+    // A container's `/sys` lists only the interfaces that are linked there, and 3.2 filters port by port.
+    if rack.platform == Platform::Pve3 {
+        server.run("ln -s /sys/.kernel/class/net/tap901i0 /sys/class/net")?;
+    }
+    Ok(())
 }
 
 fn check_filter(rack: &Rack) -> Result<()> {

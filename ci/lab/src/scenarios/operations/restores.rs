@@ -64,7 +64,7 @@ pub(crate) fn revert_with_kills(rack: &mut Rack) -> Result<()> {
     rack.wait_until_settled()?;
 
     let revert = revert_command_in(&rack.mail_texts().concat())?;
-    let is_back = || assert_runs_on(rack, 112, ISOLATED_NODE);
+    let is_back = || rack.retry(|| assert_runs_on(rack, 112, ISOLATED_NODE));
     run_with_kills_until(rack, 0, &format!("{revert} --yes"), is_back)?;
     is_back()?;
     isolated.run(&format!("grep newest {disk}")).map(drop)
