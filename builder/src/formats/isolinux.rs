@@ -401,7 +401,7 @@ mod tests {
     fn global_arguments_count_unless_a_dash_clears_them() {
         let menu = parse("append initrd=g\nlabel a\nkernel k\nlabel b\nkernel k\nappend -\n");
         assert_eq!(menu.labels[0].initrds(), ["g"]);
-        assert!(menu.labels[1].initrds().is_empty());
+        assert_eq!(menu.labels[1].initrds(), [""; 0]);
     }
 
     #[test]

@@ -13,7 +13,7 @@ fn each_example_site_passes_check_without_a_warning() {
         .map(|entry| entry.unwrap().path())
         .filter(|path| path.extension().is_some_and(|ending| ending == "toml"))
         .collect();
-    assert!(!examples.is_empty());
+    assert_ne!(examples, Vec::<std::path::PathBuf>::new());
 
     for example in examples {
         let bench = TestBench::new();

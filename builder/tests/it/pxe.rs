@@ -89,7 +89,7 @@ fn nothing_that_is_served_holds_a_secret() {
     let dir = bench.path().join("net");
     let mut files_checked = 0;
     for entry in walkdir::WalkDir::new(&dir).into_iter().map(Result::unwrap) {
-        let mode = entry.metadata().unwrap().permissions().mode() & 0o777;
+        let mode = fs::metadata(entry.path()).unwrap().permissions().mode() & 0o777;
         if entry.path().starts_with(dir.join("private")) {
             assert_eq!(
                 mode & 0o077,

@@ -18,7 +18,7 @@ fn the_version_is_higher_than_every_released_one() {
         .lines()
         .filter(|line| !line.starts_with('#'));
     let releases: Vec<(&str, &str)> = lines.map(|line| line.split_once(' ').unwrap()).collect();
-    assert!(!releases.is_empty());
+    assert_ne!(releases, []);
 
     for (released, commit) in releases {
         assert!(

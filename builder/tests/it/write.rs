@@ -248,12 +248,12 @@ fn a_disk_that_is_in_use_or_unsuitable_is_refused_and_unchanged() {
     drop(elsewhere.stdin.take());
     elsewhere.wait().unwrap();
     run("delpart", &[&disk.device, "1"]);
-    assert!(
-        before
-            == [
-                &disk, &small, &locked, &below, &pool, &mounted, &written, &itself
-            ]
-            .map(Loop::bytes)
+    assert_eq!(
+        before,
+        [
+            &disk, &small, &locked, &below, &pool, &mounted, &written, &itself
+        ]
+        .map(Loop::bytes)
     );
 }
 

@@ -93,8 +93,7 @@ fn proc_value(text: &str, key: &str) -> String {
     let mut lines = text.lines().filter_map(|line| line.split_once(':'));
     lines
         .find(|(name, _)| name.trim() == key)
-        .map(|(_, value)| value.trim().to_owned())
-        .unwrap_or_default()
+        .map_or_default(|(_, value)| value.trim().to_owned())
 }
 
 /// The load averages of the last 1, 5 and 15 minutes.

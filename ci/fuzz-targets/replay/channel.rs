@@ -92,7 +92,7 @@ pub fn feed(bytes: &[u8]) {
         let mut stream = client_stream(framing, &records);
         assert_eq!(accepted_records(framing, SERVER_NONCE, &stream), records);
 
-        for damage in bytes.chunks_exact(3).take(4) {
+        for damage in bytes.as_chunks::<3>().0.iter().take(4) {
             let offset = usize::from(u16::from_le_bytes([damage[0], damage[1]])) % stream.len();
             stream[offset] ^= damage[2];
         }

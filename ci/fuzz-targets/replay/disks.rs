@@ -22,7 +22,9 @@ impl<'a> SparseDisk<'a> {
 
     fn block(&self, number: u64) -> &[u8] {
         self.input
-            .chunks_exact(2 + BLOCK_SIZE)
+            .as_chunks::<{ 2 + BLOCK_SIZE }>()
+            .0
+            .iter()
             .find(|entry| u64::from(u16::from_le_bytes([entry[0], entry[1]])) == number)
             .map_or(&[0; BLOCK_SIZE], |entry| &entry[2..])
     }

@@ -86,8 +86,7 @@ impl ClusterConf {
             name: attribute("name")?.to_owned(),
             version: number(attribute("config_version")?)?,
             cman_attributes: child("cman")
-                .map(|cman| cman.attributes().map(pair).collect())
-                .unwrap_or_default(),
+                .map_or_default(|cman| cman.attributes().map(pair).collect()),
             token_ms: child("totem")
                 .and_then(|totem| totem.attribute("token"))
                 .map(number)
@@ -153,8 +152,7 @@ impl ClusterNode {
         let address = self
             .address
             .as_ref()
-            .map(|address| format!(" {ADDRESS_ATTRIBUTE}=\"{address}\""))
-            .unwrap_or_default();
+            .map_or_default(|address| format!(" {ADDRESS_ATTRIBUTE}=\"{address}\""));
         format!(
             "<clusternode name=\"{}\" votes=\"{}\" nodeid=\"{}\"{address}/>",
             self.name, self.votes, self.id

@@ -78,8 +78,7 @@ impl Host {
 
         let found: Vec<_> = (name, 0)
             .to_socket_addrs()
-            .map(Iterator::collect)
-            .unwrap_or_default();
+            .map_or_default(Iterator::collect);
         let addresses: Vec<_> = found
             .iter()
             .map(std::net::SocketAddr::ip)

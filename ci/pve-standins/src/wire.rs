@@ -7,7 +7,7 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
 use std::time::Duration;
 
-use hmac::{Hmac, Mac};
+use hmac::{Hmac, KeyInit, Mac};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use sha2::Sha256;
@@ -45,8 +45,8 @@ impl ChannelKey {
         challenge: &Challenge,
         payload: &[u8],
     ) -> io::Result<Hmac<Sha256>> {
-        let mac = <Hmac<Sha256> as Mac>::new_from_slice(&self.key)
-            .map_err(|_| protocol_error("no key"))?;
+        let mac =
+            Hmac::<Sha256>::new_from_slice(&self.key).map_err(|_| protocol_error("no key"))?;
         Ok(mac
             .chain_update(self.purpose)
             .chain_update(direction)

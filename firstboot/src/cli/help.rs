@@ -76,7 +76,7 @@ pub(super) fn template() -> String {
             let summary = program
                 .find_subcommand(name)
                 .and_then(clap::Command::get_about);
-            let summary = summary.map(ToString::to_string).unwrap_or_default();
+            let summary = summary.map_or_default(ToString::to_string);
             lines.extend(wrap(&format!("  {name:name_width$} "), &summary));
         }
     }

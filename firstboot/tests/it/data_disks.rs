@@ -508,7 +508,7 @@ fn a_disk_that_cannot_be_formatted_is_a_warning_and_is_tried_again_at_the_next_b
         warnings[0].starts_with("/dev/eda, 1.0 GB could not be formatted: `mkfs.ext3"),
         "{warnings:?}"
     );
-    assert!(disk(&machine, "eda").mounts.is_empty());
+    assert_eq!(disk(&machine, "eda").mounts, [""; 0]);
     assert_eq!(disk(&machine, "edb").mounts, ["/data/disk2"]);
 
     // An interrupted mkfs leaves data behind.

@@ -33,7 +33,7 @@ fn sshd_is_started_once_and_restarted_after_its_configuration_changes() {
         return;
     };
     let first = master.pid();
-    assert!(!first.is_empty());
+    assert_ne!(first, "");
 
     master.ensure_service_runs();
     assert_eq!(master.pid(), first, "what runs is left alone");

@@ -7,6 +7,7 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use cias_host::hex;
 use cias_site::region::{self, RegionPayload};
 use nix::sys::termios::{SetArg, cfmakeraw, tcgetattr, tcsetattr};
 use sha2::{Digest, Sha256};
@@ -176,7 +177,7 @@ impl BootedServer {
         let site = edit(include_str!("site.toml").to_owned()) + "[status_page]\nenable = false\n";
         let payload = RegionPayload {
             build_id: build.into(),
-            manifest_sha256: format!("{:x}", Sha256::digest(MANIFEST)),
+            manifest_sha256: hex::encode(Sha256::digest(MANIFEST)),
             site_toml: site,
         };
         self.write("cdrom/cias/site.bin", region::encode(&payload).unwrap());

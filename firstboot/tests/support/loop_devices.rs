@@ -13,6 +13,7 @@ use std::sync::{Barrier, Mutex};
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
+use cias_host::hex;
 use cias_host::outcome::ErrorClass;
 use cias_host::runner::{Command, Output, Runner};
 use cias_host::system::{Sysroot, System};
@@ -326,7 +327,7 @@ impl Machine {
             }
             at = i64::try_from(block + length as u64).unwrap();
         }
-        format!("{:x}", hash.finalize())
+        hex::encode(hash.finalize())
     }
 
     pub fn fingerprints(&self) -> Vec<String> {

@@ -4,7 +4,7 @@ use anyhow::{Context, Result};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use p256::SecretKey;
-use p256::elliptic_curve::sec1::ToEncodedPoint;
+use p256::elliptic_curve::sec1::ToSec1Point;
 
 /// An ECDSA P-256 key pair.
 pub(crate) struct KeyPair {
@@ -22,7 +22,7 @@ pub(crate) fn generate_key_pair(comment: &str) -> Result<KeyPair> {
             break secret;
         }
     };
-    let point = secret.public_key().to_encoded_point(false);
+    let point = secret.public_key().to_sec1_point(false);
 
     // RFC 5915 with the curve's name and the public key, as OpenSSL writes it; for P-256 all
     // lengths are fixed.

@@ -3,6 +3,7 @@
 
 use anyhow::Result;
 use cias_host::outcome::ErrorClass;
+use sha_crypt::{PasswordHasher, ShaCrypt};
 
 use super::dialogue::Dialogue;
 use super::terminal::{TerminalSession, read_line};
@@ -152,10 +153,10 @@ pub(super) fn ask_password(terminal: &TerminalSession, question: &str) -> Result
 }
 
 pub(crate) fn hash_password(password: &str) -> Result<String> {
-    let rounds = sha_crypt::Sha512Params::new(sha_crypt::ROUNDS_DEFAULT);
-    let rounds = rounds.map_err(|error| anyhow::anyhow!("choosing rounds: {error:?}"))?;
-    sha_crypt::sha512_simple(password, &rounds)
-        .map_err(|error| anyhow::anyhow!("hashing: {error:?}"))
+    // These make 16 characters. The C library cuts a longer salt, and then refuses the password.
+    let salt = cias_host::random::bytes::<12>()?;
+    let hash = ShaCrypt::default().hash_password_with_salt(password.as_bytes(), &salt)?;
+    Ok(hash.to_string())
 }
 
 #[cfg(test)]

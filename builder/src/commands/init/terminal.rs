@@ -34,7 +34,7 @@ impl TerminalSession {
             if *asking {
                 // A terminal that is gone needs no restoring.
                 let _ = tcsetattr(std::io::stdin(), OptionalActions::Now, &restored);
-                report_and_exit_code(interruption.check());
+                let _ = report_and_exit_code(interruption.check());
                 std::process::exit(ErrorClass::Interrupted as i32);
             }
         });

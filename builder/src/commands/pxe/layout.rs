@@ -63,7 +63,7 @@ mod tests {
     #[test]
     fn only_an_image_that_is_too_large_is_rearranged() {
         let plan = |max_bytes| ImageLayout::plan(100, vec![30..35, 10..20], max_bytes);
-        assert!(plan(100).relocations.is_empty());
+        assert_eq!(plan(100).relocations, []);
         assert_eq!(
             plan(99).served_ranges(),
             [0..10, 90..100, 20..30, 85..90, 35..85]

@@ -121,9 +121,9 @@ fn parse_primary_descriptor(block: &[u8]) -> Result<VolumeInfo> {
 /// sections.
 fn read_catalog(source: &dyn ByteSource, block: u32) -> Result<BootCatalog> {
     let bytes = read_block(source, block.into(), "the boot catalog")?;
-    let mut records = bytes.chunks_exact(32);
-    let validation = records.next().unwrap_or_default();
-    if validation.first() != Some(&1) || validation.get(30..32) != Some(&[0x55, 0xAA]) {
+    let mut records = bytes.as_chunks::<32>().0.iter();
+    let validation = records.next().unwrap_or(&[0; 32]);
+    if validation[0] != 1 || validation[30..] != [0x55, 0xAA] {
         return Err(damaged_image_error(
             "its boot catalog has no validation entry",
         ));

@@ -91,7 +91,7 @@ fn files_links_and_directories_are_read_with_each_compressor() {
         let last = read(&format!("/many/{}", names[many - 1])).unwrap();
         assert_eq!(last, format!("{:04}", many - 1).repeat(600).into_bytes());
         assert_eq!(squashfs.list("/sbin").unwrap(), ["mixed"]);
-        assert!(squashfs.list("/empty").unwrap().is_empty());
+        assert_eq!(squashfs.list("/empty").unwrap(), [""; 0]);
         assert_eq!(squashfs.kind("/sbin").unwrap(), Some(NodeKind::Directory));
         assert_eq!(squashfs.kind("/usr/up").unwrap(), Some(NodeKind::File));
 

@@ -89,7 +89,7 @@ pub(crate) fn collect_owners(
             // it.
             let text = read_text(content)?;
             let lines: Vec<&str> = text.lines().collect();
-            for record in lines.chunks_exact(3) {
+            for record in lines.as_chunks::<3>().0 {
                 files.diverted.insert(record[0].into(), record[2].into());
             }
         }

@@ -245,10 +245,7 @@ mod tests {
                 &[],
                 &unpacked(&format!("{added}\nArchitecture: all\n")),
             );
-            let error = result
-                .err()
-                .map(|error| error.to_string())
-                .unwrap_or_default();
+            let error = result.err().map_or_default(|error| error.to_string());
             assert!(
                 error.contains(&format!("`: {problem}; add")) || error == problem,
                 "{added}: {error}"

@@ -168,10 +168,7 @@ mod tests {
             is_added: *is_added,
         });
         let result = check_files(&parse(BASE), files, packages.collect());
-        result
-            .err()
-            .map(|error| error.to_string())
-            .unwrap_or_default()
+        result.err().map_or_default(|error| error.to_string())
     }
 
     #[test]

@@ -30,10 +30,10 @@ struct SuspectFile {
 
 impl SuspectFiles {
     pub(crate) fn add(&mut self, path: &str, mut content: impl Read) -> Result<()> {
-        let mut hasher = Md5::new();
+        let mut hasher = digest_io::IoWrapper(Md5::new());
         std::io::copy(&mut content, &mut hasher)?;
         let suspect = SuspectFile {
-            md5: hex::encode(hasher.finalize()),
+            md5: hex::encode(hasher.0.finalize()),
             is_listed: false,
             has_match: false,
         };

@@ -24,7 +24,7 @@ fn noise(length: usize) -> Vec<u8> {
 
 /// A file's line in dpkg's md5sums.
 fn md5sums_line(path: &str, bytes: &[u8]) -> String {
-    format!("{:x}  {path}\n", Md5::digest(bytes))
+    format!("{}  {path}\n", cias_host::hex::encode(Md5::digest(bytes)))
 }
 
 /// Appends large files to the base system at `path`.

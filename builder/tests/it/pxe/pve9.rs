@@ -81,7 +81,10 @@ fn uefi_firmware_gets_ipxe_and_ipxe_gets_the_boot_check_and_the_menu() {
     let check = format!("tftp://{SERVER_ADDRESS}/cias.efi");
     assert!(lan.http_text("uefi.ipxe").contains(&check));
     assert!(!lan.http_text("looked.ipxe?memory=").contains("reinstall"));
-    assert!(lan.http_get("initrd-2") == Some(bench.bytes("net/served/initrd-2")));
+    assert_eq!(
+        lan.http_get("initrd-2"),
+        Some(bench.bytes("net/served/initrd-2"))
+    );
 
     assert_success(&bench.run(&["pxe", "allow", "net", "--reinstall", CLIENT_MAC]));
     assert!(!lan.http_text("uefi.ipxe").contains(&check));

@@ -26,8 +26,14 @@ fn a_listed_server_gets_menu_iso_and_site_and_serve_exits_cleanly() {
         menu.contains(&format!("initrd http://{SERVER_ADDRESS}/image.cpio")),
         "{menu}"
     );
-    assert!(lan.http_get("/kernel") == Some(bench.bytes("net/served/kernel")));
-    assert!(lan.http_get("image.cpio") == Some(bench.bytes("net/served/image.cpio")));
+    assert_eq!(
+        lan.http_get("/kernel"),
+        Some(bench.bytes("net/served/kernel"))
+    );
+    assert_eq!(
+        lan.http_get("image.cpio"),
+        Some(bench.bytes("net/served/image.cpio"))
+    );
     let site = lan.http_get("site.cpio").unwrap();
     assert!(contains(&site, &bench.bytes("net/private/site.bin")));
     assert!(lan.http_get("private/site.bin").is_none());

@@ -101,7 +101,7 @@ fn a_strict_umask_an_odd_path_and_a_link_local_address_do_no_harm() {
 
     serve.wait_for(&format!("at {SERVER_ADDRESS} on lan"));
     let boot_check = bench.bytes(&format!("{directory}/tftp/cias.0"));
-    assert!(lan.tftp_get("cias.0") == Some(boot_check));
+    assert_eq!(lan.tftp_get("cias.0"), Some(boot_check));
     assert!(lan.tftp_get("installed").is_some());
     serve.wait_for("starts its installed system");
 }

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::path::Path;
+use std::process::Command;
 
 use cias_site::{DiskFilter, Site};
 
@@ -72,7 +73,12 @@ fn each_answer_file_imports_and_what_is_left_out_is_listed() {
 #[test]
 fn the_values_reach_the_site() {
     let (site, _) = import(&answer_file("power-off"), "");
-    sha_crypt::sha512_check(PASSWORD, &site.site.root_password_hash).unwrap();
+    // Perl calls the C library's `crypt`, as a login does.
+    let hash = &site.site.root_password_hash;
+    let login = Command::new("perl")
+        .args(["-e", "print crypt(shift, shift)", PASSWORD, hash])
+        .output();
+    assert_eq!(String::from_utf8(login.unwrap().stdout).unwrap(), *hash);
     assert_eq!(
         [site.site.country, site.site.keyboard, site.site.timezone],
         ["fr", "fr", "Europe/Paris"]

@@ -144,5 +144,5 @@ fn the_users_own_key_is_offered_to_a_person_and_not_given_to_a_script() {
     }
 
     Terminal::of(dir, &format!("{init} --mail a@example.com")).end();
-    assert!(site_keys(dir).is_empty());
+    assert_eq!(site_keys(dir), [""; 0]);
 }

@@ -159,7 +159,7 @@ impl Disk {
             if length < BLOCK_BYTES {
                 return Ok(count);
             }
-            for block in buffer[..length].chunks_exact(BLOCK_BYTES) {
+            for block in buffer[..length].as_chunks::<BLOCK_BYTES>().0 {
                 if block != block_text(guest, count).as_bytes() {
                     return Ok(count);
                 }

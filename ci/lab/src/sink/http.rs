@@ -64,8 +64,7 @@ fn read_post(reader: &mut impl BufRead) -> std::io::Result<Option<WebhookPost>> 
 
     let request_line: Vec<&str> = head
         .first()
-        .map(|line| line.split(' ').collect())
-        .unwrap_or_default();
+        .map_or_default(|line| line.split(' ').collect());
     let ["POST", path, version] = request_line.as_slice() else {
         return Ok(None);
     };

@@ -84,9 +84,7 @@ impl SoakResults {
                 .iter()
                 .filter_map(|round| round.guests)
                 .reduce(f64::max);
-            let guests = guests
-                .map(|seconds| format!("{seconds:.0} s"))
-                .unwrap_or_default();
+            let guests = guests.map_or_default(|seconds| format!("{seconds:.0} s"));
             let files: usize = rounds.iter().map(|round| round.files).sum();
             let lost: usize = rounds.iter().map(|round| round.lost).sum();
             println!(

@@ -270,10 +270,7 @@ impl FileTree {
             .chain_update(&self.digest)
             .chain_update(change)
             .finalize();
-        self.digest = hash
-            .iter()
-            .take(16)
-            .fold(String::new(), |text, byte| text + &format!("{byte:02x}"));
+        self.digest = base16ct::lower::encode_string(&hash[..16]);
     }
 
     pub(super) fn parent_inode(&self, path: &str) -> Option<u64> {

@@ -232,7 +232,7 @@ impl ClusterFs {
     fn set_permissions(
         &self,
         number: INodeNo,
-        mode: Option<u32>,
+        mode: Option<fuser::Mode>,
         uid: Option<u32>,
         gid: Option<u32>,
     ) -> Result<FileAttr, Errno> {
@@ -241,7 +241,7 @@ impl ClusterFs {
         }
         let is_private = is_private(&self.writable_path(number)?);
         let fixed_mode = if is_private { 0o600 } else { 0o640 };
-        let is_unchanged = mode.is_none_or(|mode| mode & 0o7777 == fixed_mode)
+        let is_unchanged = mode.is_none_or(|mode| mode.bits() == fixed_mode)
             && uid.is_none_or(|uid| uid == 0)
             && gid.is_none_or(|gid| gid == self.0.gid);
         if !is_unchanged {

@@ -6,9 +6,10 @@ use std::path::Path;
 use std::time::SystemTime;
 
 use fuser::{
-    BsdFileFlags, FileHandle, Filesystem, FopenFlags, Generation, INodeNo, LockOwner, OpenAccMode,
-    OpenFlags, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty,
-    ReplyEntry, ReplyOpen, ReplyStatfs, ReplyWrite, Request, TimeOrNow, WriteFlags,
+    FileHandle, Filesystem, FopenFlags, Generation, INodeNo, LockOwner, Mode, OpenAccMode,
+    OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty,
+    ReplyEntry, ReplyOpen, ReplyStatfs, ReplyWrite, Request, SecurityContext, SetAttr, TimeOrNow,
+    WriteFlags,
 };
 use nix::errno::Errno;
 use nix::sys::signal::{Signal, kill};
@@ -55,7 +56,7 @@ fn answer_empty(reply: ReplyEmpty, result: Result<(), Errno>) {
 impl Filesystem for ClusterFs {
     /// Like the real daemon, this one exits when its file system is unmounted, but not at once: the
     /// recorded `pvecm add` unmounts it, and then still finds the daemon running.
-    fn destroy(&mut self) {
+    fn destroy(&self) {
         std::thread::spawn(|| {
             std::thread::sleep(std::time::Duration::from_secs(3));
             // A process may always signal itself.
@@ -86,20 +87,19 @@ impl Filesystem for ClusterFs {
         &self,
         _: &Request,
         ino: INodeNo,
-        mode: Option<u32>,
-        uid: Option<u32>,
-        gid: Option<u32>,
-        size: Option<u64>,
-        _: Option<TimeOrNow>,
-        mtime: Option<TimeOrNow>,
-        _: Option<SystemTime>,
+        changes: SetAttr,
         _: Option<FileHandle>,
-        _: Option<SystemTime>,
-        _: Option<SystemTime>,
-        _: Option<SystemTime>,
-        _: Option<BsdFileFlags>,
+        _: bool,
         reply: ReplyAttr,
     ) {
+        let SetAttr {
+            mode,
+            uid,
+            gid,
+            size,
+            mtime,
+            ..
+        } = changes;
         if mode.is_some() || uid.is_some() || gid.is_some() {
             return answer_attributes(reply, self.set_permissions(ino, mode, uid, gid));
         }
@@ -142,7 +142,17 @@ impl Filesystem for ClusterFs {
         }
     }
 
-    fn mkdir(&self, _: &Request, parent: INodeNo, name: &OsStr, _: u32, _: u32, reply: ReplyEntry) {
+    fn mkdir(
+        &self,
+        _: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        _: Mode,
+        _: Mode,
+        _: Owner,
+        _: &[SecurityContext<'_>],
+        reply: ReplyEntry,
+    ) {
         let name = name.to_owned();
         self.submit_change(
             self.writable_child_path(parent, &name)
@@ -175,7 +185,16 @@ impl Filesystem for ClusterFs {
         );
     }
 
-    fn symlink(&self, _: &Request, _: INodeNo, _: &OsStr, _: &Path, reply: ReplyEntry) {
+    fn symlink(
+        &self,
+        _: &Request,
+        _: INodeNo,
+        _: &OsStr,
+        _: &Path,
+        _: Owner,
+        _: &[SecurityContext<'_>],
+        reply: ReplyEntry,
+    ) {
         reply.error(fuser::Errno::ENOSYS);
     }
 
@@ -187,6 +206,7 @@ impl Filesystem for ClusterFs {
         newparent: INodeNo,
         newname: &OsStr,
         flags: RenameFlags,
+        _: Option<Owner>,
         reply: ReplyEmpty,
     ) {
         if !flags.is_empty() {
@@ -208,7 +228,7 @@ impl Filesystem for ClusterFs {
         reply.error(fuser::Errno::EPERM);
     }
 
-    fn open(&self, request: &Request, ino: INodeNo, flags: OpenFlags, reply: ReplyOpen) {
+    fn open(&self, request: &Request, ino: INodeNo, flags: OpenFlags, _: bool, reply: ReplyOpen) {
         match self.open_file(ino, flags.acc_mode() != OpenAccMode::O_RDONLY) {
             Ok(None) => reply.opened(FileHandle(0), FopenFlags::empty()),
             Ok(Some(handle)) => {
@@ -335,9 +355,12 @@ impl Filesystem for ClusterFs {
         _: &Request,
         parent: INodeNo,
         name: &OsStr,
-        _: u32,
-        _: u32,
-        _: i32,
+        _: Mode,
+        _: Mode,
+        _: OpenFlags,
+        _: bool,
+        _: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyCreate,
     ) {
         let name = name.to_owned();

@@ -116,9 +116,7 @@ fn render_members(group: &ReplicationGroup, state: &GroupState, me: &str) -> Str
         let address = own
             .or(current)
             .or_else(|| state.addresses.get(&node.name).copied());
-        let ip = address
-            .map(|address| format!(", \"ip\": \"{address}\""))
-            .unwrap_or_default();
+        let ip = address.map_or_default(|address| format!(", \"ip\": \"{address}\""));
         nodes.push(format!(
             "  \"{}\": {{ \"id\": {}, \"online\": {online}{ip}}}",
             node.name, node.id

@@ -83,11 +83,7 @@ impl GroupState {
     }
 
     fn remember_addresses(&mut self) {
-        for node in self
-            .cluster_conf()
-            .map(|conf| conf.nodes)
-            .unwrap_or_default()
-        {
+        for node in self.cluster_conf().map_or_default(|conf| conf.nodes) {
             if let Some(address) = self.view.members.get(&node.id) {
                 // On 9 a member may be reached over another link, and still shows its own address.
                 let first_link = node.address.filter(|_| self.view.loaded_conf.is_some());

@@ -261,11 +261,7 @@ impl RestoreJob {
     }
 
     fn free_replaced_disk(&self, key: &str) -> Result<()> {
-        let config = self
-            .replaced
-            .as_ref()
-            .map(Guest::config)
-            .unwrap_or_default();
+        let config = self.replaced.as_ref().map_or_default(Guest::config);
         if let Some(drive) = config
             .drives()
             .find(|drive| drive.key == key && !drive.is_cdrom())

@@ -125,11 +125,11 @@ fn add_second_node(lab: &Lab) {
         "{hosts}"
     );
     assert!(lab.path("pve1", "etc/pve/nodes/pve2/pve-ssl.pem").exists());
-    assert!(
+    assert_eq!(
         fs::read_dir(lab.path("pve2", "var/lib/pve-cluster/backup"))
             .unwrap()
-            .count()
-            == 1
+            .count(),
+        1
     );
 
     assert_eq!(

@@ -152,7 +152,9 @@ impl Cluster {
         stream.read_exact(&mut list)?;
 
         Ok(list
-            .chunks_exact(ENTRY_BYTES)
+            .as_chunks::<ENTRY_BYTES>()
+            .0
+            .iter()
             .filter(|entry| entry[TOTAL_SPACE] != [0; 8])
             .map(|entry| Ipv4Addr::new(entry[4], entry[5], entry[6], entry[7]))
             .collect())

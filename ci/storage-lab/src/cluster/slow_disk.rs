@@ -134,7 +134,7 @@ impl Filesystem for ImageFile {
         reply.attr(&Duration::from_hours(24), &attributes);
     }
 
-    fn open(&self, _: &Request, _: INodeNo, _: OpenFlags, reply: ReplyOpen) {
+    fn open(&self, _: &Request, _: INodeNo, _: OpenFlags, _: bool, reply: ReplyOpen) {
         let register = || reply.open_backing(&self.file).ok();
         match self.backing.get_or_init(register) {
             Some(backing) => reply.opened_passthrough(FileHandle(0), FopenFlags::empty(), backing),

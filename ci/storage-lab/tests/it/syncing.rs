@@ -333,7 +333,7 @@ fn a_chunk_that_moved_between_disks_survives_a_power_cut() -> Result<()> {
     read(node, 1, 1, BLOCK)?;
     cluster.cut_power(&[0])?;
 
-    assert!(node.chunk_files().is_empty());
+    assert_eq!(node.chunk_files(), Vec::<PathBuf>::new());
     Master::start(node, &[])?;
     assert!(read(node, 1, 1, 2 * BLOCK)? == old_data());
     Ok(())

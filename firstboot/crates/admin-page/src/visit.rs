@@ -9,6 +9,7 @@ use cias_gateway::change::ChangeOutcome;
 use cias_host::outcome::ErrorClass;
 use cias_host::text;
 use cias_web::{Request, Response, StatusCode};
+use minijinja::value::Serde;
 use minijinja::{Value, context};
 
 use crate::login::sessions::{Notice, Session};
@@ -66,13 +67,13 @@ impl Visit<'_> {
     /// Renders a page inside the frame with the navigation.
     pub(crate) fn render(&self, template: &str, values: Value) -> Result<Response> {
         let frame = context! {
-            user => self.session.account.name,
-            csrf => self.session.csrf_token,
-            notice => self.server.sessions().take_notice(&self.session.id),
+            user => Serde(&self.session.account.name),
+            csrf => Serde(&self.session.csrf_token),
+            notice => Serde(self.server.sessions().take_notice(&self.session.id)),
             section => self.request.path().split('/').nth(1),
-            tables => ENTRY_TABLES,
-            domain => self.snapshot.router.site.domain,
-            version => self.snapshot.version,
+            tables => Serde(&ENTRY_TABLES),
+            domain => Serde(&self.snapshot.router.site.domain),
+            version => Serde(&self.snapshot.version),
         };
         let page = self
             .server

@@ -64,7 +64,7 @@ pub fn list(text: &str) -> Result<Vec<Entry>> {
             entries.push(Entry {
                 table,
                 index,
-                id: keys.get(id_key).map(as_text).unwrap_or_default(),
+                id: keys.get(id_key).map_or_default(as_text),
                 enabled: keys.get("enable") != Some(&Json::Bool(false)),
                 names: public_names(&keys),
                 target: target(&keys),
@@ -113,7 +113,7 @@ fn target(keys: &Map<String, Json>) -> String {
     }
 
     let value = TARGET_KEYS.iter().find_map(|key| keys.get(*key));
-    value.map(as_text).unwrap_or_default()
+    value.map_or_default(as_text)
 }
 
 /// A value as people read it: a string without quotes, and a list with commas.

@@ -9,6 +9,7 @@ use std::path::PathBuf;
 
 use anyhow::{Context, Result, ensure};
 use cias_host::files;
+use cias_host::hex;
 use cias_host::system::Sysroot;
 use cias_platform::pmxcfs;
 use flate2::Compression;
@@ -43,7 +44,7 @@ fn unpack<T: DeserializeOwned>(packed: &[u8]) -> Result<T> {
 }
 
 fn sha256(bytes: &[u8]) -> String {
-    format!("{:x}", Sha256::digest(bytes))
+    hex::encode(Sha256::digest(bytes))
 }
 
 pub(crate) struct NumberedFiles<'r> {

@@ -48,7 +48,7 @@ impl Sealed {
 }
 
 fn cipher(channel_key: &str) -> Result<XChaCha20Poly1305> {
-    let derived = <Hmac<Sha256> as Mac>::new_from_slice(channel_key.as_bytes())?
+    let derived = Hmac::<Sha256>::new_from_slice(channel_key.as_bytes())?
         .chain_update(KEY_PURPOSE)
         .finalize();
     Ok(XChaCha20Poly1305::new(&derived.into_bytes()))

@@ -3,6 +3,7 @@
 
 use anyhow::Result;
 use cias_host::files;
+use cias_host::hex;
 use cias_host::outcome::ErrorClass;
 use cias_host::system::Sysroot;
 use cias_platform::cluster::stack::PMXCFS_SERVICE;
@@ -53,7 +54,7 @@ impl ConfigVersion {
     pub(super) fn id(&self) -> VersionId {
         VersionId {
             number: self.number,
-            digest: format!("{:x}", Sha256::digest(&self.text)),
+            digest: hex::encode(Sha256::digest(&self.text)),
         }
     }
 }

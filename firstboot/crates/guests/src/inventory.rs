@@ -70,7 +70,7 @@ fn target_node(root: &Sysroot, name: &str, all_bridges: &BTreeSet<String>) -> Re
     Ok(TargetNode {
         free_mib: 0,
         missing_storages: storages.into_keys().collect(),
-        missing_bridges: bridges.map(|own| all_bridges - &own).unwrap_or_default(),
+        missing_bridges: bridges.map_or_default(|own| all_bridges - &own),
         snippets: published_list(root, &pmxcfs::cias::node_snippets(name))?,
     })
 }

@@ -143,8 +143,7 @@ impl PowerCutWatcher {
                 from: last.alive_at,
                 until: now,
                 // The power may fail again before the guests are back.
-                ran_before: &last.running
-                    | &last.outage.map(|it| it.ran_before).unwrap_or_default(),
+                ran_before: &last.running | &last.outage.map_or_default(|it| it.ran_before),
                 running: BTreeSet::new(),
             }),
             _ => None,

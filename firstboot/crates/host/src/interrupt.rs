@@ -69,7 +69,7 @@ impl Interrupt {
                 .lock()
                 .unwrap_or_else(PoisonError::into_inner);
             if !*is_finished {
-                report_and_exit_code(interrupt.check());
+                let _ = report_and_exit_code(interrupt.check());
                 std::process::exit(ErrorClass::Interrupted as i32);
             }
         });

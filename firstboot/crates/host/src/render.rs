@@ -1,6 +1,8 @@
 //! Renders the templates in `overlay/templates`, which are compiled into the binary.
 
 use anyhow::{Context, Result};
+use minijinja::syntax::SyntaxConfig;
+use minijinja::value::Serde;
 use minijinja::{Environment, UndefinedBehavior, escape_formatter};
 use serde::Serialize;
 
@@ -11,15 +13,19 @@ use super::text::escape_invisible;
 pub fn render(name: &str, template: &str, values: impl Serialize) -> Result<String> {
     let mut environment = Environment::empty();
     environment.set_undefined_behavior(UndefinedBehavior::Strict);
-    environment.set_trim_blocks(true);
-    environment.set_keep_trailing_newline(true);
+    environment.set_syntax(
+        SyntaxConfig::builder()
+            .trim_blocks(true)
+            .keep_trailing_newline(true)
+            .build()?,
+    );
     environment.set_formatter(|out, state, value| match value.as_str() {
         Some(text) => Ok(out.write_str(&escape_invisible(text))?),
         None => escape_formatter(out, state, value),
     });
 
     environment
-        .render_named_str(name, template, values)
+        .render_named_str(name, template, Serde(values))
         .with_context(|| format!("rendering {name}"))
 }
 

@@ -284,7 +284,7 @@ mod tests {
         let root = tree.root();
 
         assert!(!root.try_exists("/missing").unwrap());
-        assert!(root.try_list_dir("/missing").unwrap().is_empty());
+        assert_eq!(root.try_list_dir("/missing").unwrap(), [""; 0]);
         assert_eq!(root.try_read_json::<u8>("/missing").unwrap(), None);
 
         assert!(root.try_exists("/loop/file").is_err());

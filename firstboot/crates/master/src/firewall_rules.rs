@@ -175,7 +175,7 @@ mod tests {
                 .map(|rule| format!("{} {}", rule.source.unwrap(), rule.traffic))
                 .collect()
         };
-        assert!(opened().is_empty());
+        assert_eq!(opened(), [""; 0]);
 
         let conf = "[global]\n\tcluster network = 192.0.2.7/24, 10.1.0.0/16\n\tpublic_network = 192.0.2.0/24\n";
         std::fs::write(tree.root().path("/etc/pve/ceph.conf"), conf).unwrap();

@@ -72,8 +72,7 @@ pub fn detect_fault(root: &Sysroot, may_be_master: bool) -> Option<KeepalivedFau
 /// The addresses in keepalived's configuration, which may be older than the site file.
 fn configured_addresses(root: &Sysroot) -> Vec<(Ipv4Addr, u8)> {
     root.read_text(KEEPALIVED_CONF)
-        .map(|text| conf::configured_addresses(&text))
-        .unwrap_or_default()
+        .map_or_default(|text| conf::configured_addresses(&text))
 }
 
 /// An address that cannot be checked counts as present.

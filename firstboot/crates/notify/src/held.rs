@@ -85,7 +85,7 @@ mod tests {
             run_agent();
         });
         send_abandoned(&system, &site, unix_now() + ABANDONED_AFTER_SECONDS);
-        assert!(fake.lines().is_empty());
+        assert_eq!(fake.lines(), [""; 0]);
 
         store(root, &event, unix_now() - ABANDONED_AFTER_SECONDS).unwrap();
         run_agent();

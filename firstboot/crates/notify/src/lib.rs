@@ -366,7 +366,7 @@ mod tests {
             "no quorum",
             "3 of 50 answered",
         ] {
-            assert!(send_event_rate_limited(&system, &site, event(reason)).is_empty());
+            assert_eq!(send_event_rate_limited(&system, &site, event(reason)), []);
         }
         assert_eq!(fake.lines(), ["sendmail -t -oi", "sendmail -t -oi"]);
         assert_eq!(system.root.list_dir(queue::QUEUE_DIR), ["told.json"]);

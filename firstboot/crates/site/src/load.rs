@@ -432,10 +432,7 @@ fn merge_secrets(purpose: LoadPurpose, text: &str, secrets: &str) -> Result<Stri
 
     let merged = merged.to_string();
     if let Err(findings) = from_text_for(purpose, &merged) {
-        let first = findings
-            .first()
-            .map(ToString::to_string)
-            .unwrap_or_default();
+        let first = findings.first().map_or_default(ToString::to_string);
         anyhow::bail!("merging the secrets: {first}");
     }
     Ok(merged)

@@ -59,7 +59,7 @@ impl NicRules {
     /// The rules of the server's own entry.
     pub fn of_server(&self, hardware: &HardwareId) -> ServerNicRules {
         let entry = self.servers.iter().find(|entry| hardware.matches(entry));
-        entry.map(|entry| entry.ports.clone()).unwrap_or_default()
+        entry.map_or_default(|entry| entry.ports.clone())
     }
 }
 

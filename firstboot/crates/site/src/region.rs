@@ -61,10 +61,7 @@ impl RegionPayload {
     /// another version of the schema.
     pub fn site(&self) -> Result<Site> {
         crate::from_text(&self.site_toml).map_err(|findings| {
-            let first = findings
-                .first()
-                .map(ToString::to_string)
-                .unwrap_or_default();
+            let first = findings.first().map_or_default(ToString::to_string);
             ErrorClass::BadInput.error(format!(
                 "{REGION_PATH}: {first}: build the ISO again with this version of cias-builder"
             ))

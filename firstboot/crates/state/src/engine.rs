@@ -379,7 +379,7 @@ mod tests {
         let before = inode(&root);
         let (result, applied) = run_touch_steps(&root, &["a", "b"]);
         result.unwrap();
-        assert!(applied.is_empty());
+        assert_eq!(applied, [""; 0]);
         assert_eq!(inode(&root), before);
         assert!(!log.text().contains("resumed"));
     }

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use anyhow::Result;
 use cias_host::files;
+use cias_host::hex;
 use cias_host::system::Sysroot;
 use sha2::{Digest, Sha256};
 
@@ -68,7 +69,7 @@ fn checksum_file(root: &Sysroot, path: &str) -> PathBuf {
 }
 
 fn checksum(text: &str) -> String {
-    format!("{:x}", Sha256::digest(text))
+    hex::encode(Sha256::digest(text))
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@ use anyhow::Result;
 use cias_web::Fields;
 use cias_web::layout::{Asset, PageTemplates};
 use minijinja::context;
+use minijinja::value::Serde;
 use serde::Serialize;
 
 use self::lists::{DiskList, GuestList, Totals};
@@ -119,26 +120,26 @@ impl HtmlRenderer {
         let event_limit = page.row_limit(Page::Events, OVERVIEW_EVENTS, usize::MAX);
 
         let values = context! {
-            page,
+            page => Serde(&page),
             now => snapshot.time,
-            cluster => snapshot.cluster,
-            served_by => snapshot.served_by,
+            cluster => Serde(&snapshot.cluster),
+            served_by => Serde(&snapshot.served_by),
             is_verdict_only => snapshot.is_verdict_only,
-            health => snapshot.health,
-            promises => snapshot.promises,
-            findings => snapshot.findings,
-            election => snapshot.election,
-            storage => snapshot.storage,
-            ceph => snapshot.ceph,
-            links => snapshot.links,
-            sources => snapshot.sources,
-            totals => Totals::of(snapshot),
-            nodes => snapshot.nodes,
-            without_room => lists::guests_without_room(snapshot),
-            node_rows => node_rows(&snapshot.nodes, node_limit),
-            disks => DiskList::of(snapshot, query, disk_limit),
-            guests => GuestList::of(snapshot, query, guest_limit),
-            events => snapshot.events[..snapshot.events.len().min(event_limit)],
+            health => Serde(&snapshot.health),
+            promises => Serde(&snapshot.promises),
+            findings => Serde(&snapshot.findings),
+            election => Serde(&snapshot.election),
+            storage => Serde(&snapshot.storage),
+            ceph => Serde(&snapshot.ceph),
+            links => Serde(&snapshot.links),
+            sources => Serde(&snapshot.sources),
+            totals => Serde(Totals::of(snapshot)),
+            nodes => Serde(&snapshot.nodes),
+            without_room => Serde(lists::guests_without_room(snapshot)),
+            node_rows => Serde(node_rows(&snapshot.nodes, node_limit)),
+            disks => Serde(DiskList::of(snapshot, query, disk_limit)),
+            guests => Serde(GuestList::of(snapshot, query, guest_limit)),
+            events => Serde(&snapshot.events[..snapshot.events.len().min(event_limit)]),
             event_count => snapshot.events.len(),
         };
         self.templates.render("page.html", values)

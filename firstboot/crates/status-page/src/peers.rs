@@ -89,7 +89,7 @@ impl NodeReport {
             ceph: Reading::read_last(root),
             backups: Reading::read_last(root),
             doctor: Reading::read_last(root),
-            events: events.map(|events| events.value.0).unwrap_or_default(),
+            events: events.map_or_default(|events| events.value.0),
             now_ms: monotonic_ms(),
         }
     }
@@ -196,7 +196,7 @@ impl PollTargets {
         }
 
         let election = Reading::<ElectionReading>::read_last(root).filter(Reading::is_fresh);
-        let heard = election.map(|reading| reading.value).unwrap_or_default();
+        let heard = election.map_or_default(|reading| reading.value);
         let mut master = heard.election.vip;
         for node in &heard.nodes {
             if heard.election.master.as_ref() == Some(&node.name) {
@@ -210,7 +210,7 @@ impl PollTargets {
         }
 
         let own = Reading::<NodeReading>::read_last(root);
-        let own = own.map(|reading| reading.value).unwrap_or_default();
+        let own = own.map_or_default(|reading| reading.value);
         // A server that has not joined yet knows of no node but the Master.
         if others.is_empty() && own.progress.address.is_some() && !own.is_master {
             others.extend(master);

@@ -45,7 +45,7 @@ impl StatusServer {
     /// Follows the settings that the collector has published. Without any, the port is closed.
     pub fn apply_settings(&mut self) -> Result<()> {
         let settings = Reading::<PageSettings>::read_last(&self.root);
-        let settings = settings.map(|reading| reading.value).unwrap_or_default();
+        let settings = settings.map_or_default(|reading| reading.value);
         if !settings.is_enabled {
             self.running = None;
             return Ok(());

@@ -189,7 +189,7 @@ pub fn cluster_lines(snapshot: &Snapshot) -> Vec<String> {
 
 /// The line of one server, whose name is padded to `width`.
 pub fn node_line(node: &Node, width: usize) -> String {
-    let address = node.address.map(|it| it.to_string()).unwrap_or_default();
+    let address = node.address.map_or_default(|it| it.to_string());
     let state = node.state.as_str();
     format!(
         "{:width$}  {address:15} {state:11} {}",

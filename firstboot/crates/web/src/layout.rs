@@ -1,6 +1,8 @@
 //! The look that all pages share: base template, components, stylesheet and security headers.
 
 use anyhow::{Context, Result};
+use minijinja::syntax::SyntaxConfig;
+use minijinja::value::Serde;
 use minijinja::{AutoEscape, Environment, UndefinedBehavior};
 use serde::Serialize;
 
@@ -57,8 +59,12 @@ impl PageTemplates {
         let mut environment = Environment::new();
         environment.set_auto_escape_callback(|_| AutoEscape::Html);
         environment.set_undefined_behavior(UndefinedBehavior::Strict);
-        environment.set_trim_blocks(true);
-        environment.set_lstrip_blocks(true);
+        environment.set_syntax(
+            SyntaxConfig::builder()
+                .trim_blocks(true)
+                .lstrip_blocks(true)
+                .build()?,
+        );
         // Without this filter, no template can turn a user's text into markup.
         environment.remove_filter("safe");
 
@@ -79,7 +85,7 @@ impl PageTemplates {
     pub fn render(&self, name: &str, values: impl Serialize) -> Result<String> {
         self.environment
             .get_template(name)
-            .and_then(|template| template.render(values))
+            .and_then(|template| template.render(Serde(values)))
             .with_context(|| format!("rendering {name}"))
     }
 }

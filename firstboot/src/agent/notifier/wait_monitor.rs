@@ -95,9 +95,7 @@ fn current_wait(
     let Some(stage) = &status.stage else {
         return Ok(None);
     };
-    let agent = runtime::read(root)?
-        .map(|agent| agent.published)
-        .unwrap_or_default();
+    let agent = runtime::read(root)?.map_or_default(|agent| agent.published);
     if agent.stopped.is_some()
         || pause::ensure_not_paused(root).is_err()
         || !root.exists(installed::SITE_FILE)

@@ -802,7 +802,7 @@ fn the_examples_in_the_manual_are_valid() {
         include_str!("../../../../docs/how-to/get-certificates.md"),
     ] {
         let additions = code_blocks(page, "toml").concat();
-        assert!(!additions.is_empty());
+        assert_ne!(additions, "");
         RouterDir::with(dir.text() + &additions)
             .cias("check router.toml")
             .ok();

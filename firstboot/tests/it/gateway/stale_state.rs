@@ -127,8 +127,8 @@ fn has_valid_udp_checksum(packet: &[u8]) -> bool {
     let length = &datagram[4..6];
     let summed = [&packet[12..20], &[0, 17], length, datagram, &[0]].concat();
 
-    let word = |pair: &[u8]| u32::from(u16::from_be_bytes([pair[0], pair[1]]));
-    summed.chunks_exact(2).map(word).sum::<u32>() % 0xffff == 0
+    let word = |pair: &[u8; 2]| u32::from(u16::from_be_bytes(*pair));
+    summed.as_chunks().0.iter().map(word).sum::<u32>() % 0xffff == 0
 }
 
 #[test]

@@ -297,7 +297,7 @@ impl Manager<'_> {
         };
         let wanted = requested_state(resource);
         let report = self.reports.get(&service.node);
-        let mode = report.map(|report| report.mode).unwrap_or_default();
+        let mode = report.map_or_default(|report| report.mode);
         let outcome = report.and_then(|report| report.results.get(&service.uid));
         let succeeded = outcome.map(|outcome| outcome.exit_code == 0);
 

@@ -70,7 +70,7 @@ fn cron_job(line: &str) -> Option<Value> {
 
 pub fn list(host: &Host) -> Vec<Value> {
     let cron = read_text(host, "/etc/pve/vzdump.cron");
-    let digest = format!("{:x}", Sha256::digest(&cron));
+    let digest = base16ct::lower::encode_string(&Sha256::digest(&cron));
     let mut jobs: Vec<Value> = cron.lines().filter_map(cron_job).collect();
     for (number, job) in (1..).zip(&mut jobs) {
         job["id"] = format!("{}:{number}", &digest[..40]).into();

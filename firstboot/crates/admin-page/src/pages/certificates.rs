@@ -5,6 +5,7 @@ use cias_gateway::certificates::{self, ListedCertificate};
 use cias_host::outcome::ErrorClass;
 use cias_web::{Response, StatusCode};
 use minijinja::context;
+use minijinja::value::Serde;
 
 use super::paging::{Paging, Search};
 use crate::certificate_state::{CertificateState, unknown_state};
@@ -34,14 +35,14 @@ pub(super) fn show_list(visit: &Visit, error: Option<&str>) -> Result<Response> 
     let (paging, rows) = Paging::cut(visit, &matching);
 
     let values = context! {
-        error,
-        rows,
-        paging,
-        uncovered => state.uncovered_names(router),
+        error => Serde(&error),
+        rows => Serde(&rows),
+        paging => Serde(&paging),
+        uncovered => Serde(state.uncovered_names(router)),
         query => visit.parameter("q"),
         count => state.list.certificates.len(),
-        failures => state.list.acme_failures,
-        tls => router.proxy.tls,
+        failures => Serde(&state.list.acme_failures),
+        tls => Serde(&router.proxy.tls),
     };
     visit.render("certificates.html", values)
 }
@@ -60,7 +61,7 @@ pub(super) fn show_form(
     let name = typed.and_then(|fields| filled(fields, "name"));
     visit.render(
         "certificate-add.html",
-        context! { name, error, was_sent => typed.is_some() },
+        context! { name => Serde(&name), error => Serde(&error), was_sent => typed.is_some() },
     )
 }
 
@@ -87,9 +88,10 @@ pub(super) fn add(visit: &Visit, fields: &PostedFields) -> Result<Response> {
 
 pub(super) fn show_removal(visit: &Visit, error: Option<&str>) -> Result<Response> {
     match requested_certificate(visit) {
-        Ok(Some(certificate)) => {
-            visit.render("certificate-remove.html", context! { certificate, error })
-        }
+        Ok(Some(certificate)) => visit.render(
+            "certificate-remove.html",
+            context! { certificate => Serde(&certificate), error => Serde(&error) },
+        ),
         Ok(None) => visit.not_found(error.unwrap_or("There is no such certificate.")),
         Err(error) => show_unknown(visit, &unknown_state(&error)),
     }

@@ -3,6 +3,7 @@
 use anyhow::Result;
 use cias_web::{Response, encode_fields};
 use minijinja::context;
+use minijinja::value::Serde;
 
 use super::saving::{self, Feedback};
 use super::vmid_preview::VmidPreview;
@@ -74,7 +75,7 @@ fn render(
         cancel_url => format!("/{}", table.slug),
         action => url_id.map_or_else(|| format!("/{}/add", table.slug), |id| table.entry_url("edit", id)),
         remove_url => url_id.map(|id| table.entry_url("remove", id)),
-        preview => (*table == VMS).then(|| VmidPreview::of(form.typed_id(), &visit.snapshot.router)),
+        preview => Serde((*table == VMS).then(|| VmidPreview::of(form.typed_id(), &visit.snapshot.router))),
     };
     saving::render(visit, &form.inputs, feedback, values)
 }

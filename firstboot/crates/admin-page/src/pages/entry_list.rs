@@ -6,6 +6,7 @@ use anyhow::Result;
 use cias_gateway::probe;
 use cias_web::Response;
 use minijinja::context;
+use minijinja::value::Serde;
 use serde::Serialize;
 
 use super::paging::{Paging, Search};
@@ -52,15 +53,15 @@ pub(super) fn show(visit: &Visit, table: &EntryTable) -> Result<Response> {
 
     let badges = certificate_badges(visit, entries);
     let values = context! {
-        table,
-        rows,
-        paging,
-        filter,
+        table => Serde(&table),
+        rows => Serde(&rows),
+        paging => Serde(&paging),
+        filter => Serde(&filter),
         query,
         count => all.len(),
-        lists => visit.snapshot.router.lists,
-        certificate_error => badges.as_ref().err(),
-        certificate_badges => badges.unwrap_or_default(),
+        lists => Serde(&visit.snapshot.router.lists),
+        certificate_error => Serde(badges.as_ref().err()),
+        certificate_badges => Serde(badges.unwrap_or_default()),
     };
     visit.render("entries.html", values)
 }

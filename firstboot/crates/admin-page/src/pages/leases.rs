@@ -6,6 +6,7 @@ use anyhow::Result;
 use cias_gateway::appliance::leases;
 use cias_web::{Response, encode_fields};
 use minijinja::context;
+use minijinja::value::Serde;
 use serde::Serialize;
 
 use super::paging::{Paging, Search};
@@ -53,6 +54,6 @@ pub(super) fn show(visit: &Visit) -> Result<Response> {
     }
 
     let (paging, rows) = Paging::cut(visit, &matching);
-    let values = context! { rows, paging, query => visit.parameter("q"), count => all.len() };
+    let values = context! { rows => Serde(&rows), paging => Serde(&paging), query => visit.parameter("q"), count => all.len() };
     visit.render("leases.html", values)
 }

@@ -7,6 +7,7 @@ use anyhow::Result;
 use cias_host::{clock, text};
 use cias_web::{Request, Response, StatusCode, encode_fields};
 use minijinja::context;
+use minijinja::value::Serde;
 use serde::Serialize;
 
 use crate::login::accounts::Account;
@@ -52,7 +53,7 @@ impl LoginForm {
     }
 
     fn render(&self, server: &AdminServer, error: &str, status: StatusCode) -> Result<Response> {
-        let values = context! { form => self, error, frame => () };
+        let values = context! { form => Serde(self), error => Serde(&error), frame => () };
         let page = server.templates.render("login.html", values)?;
         Ok(Response::html(page).with_status(status))
     }

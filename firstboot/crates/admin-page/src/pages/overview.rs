@@ -5,6 +5,7 @@ use cias_gateway::appliance::leases;
 use cias_gateway::change::GatewayStatus;
 use cias_web::Response;
 use minijinja::context;
+use minijinja::value::Serde;
 
 use super::versions::VersionSummary;
 use crate::certificate_state::CertificateState;
@@ -22,7 +23,7 @@ pub(super) fn show(visit: &Visit) -> Result<Response> {
     for table in ENTRY_TABLES {
         let entries = snapshot.listing(table);
         counts.push(context! {
-            table,
+            table => Serde(&table),
             total => entries.len(),
             expired => entries.iter().filter(|entry| entry.is_expired).count(),
             disabled => entries.iter().filter(|entry| !entry.is_enabled).count(),
@@ -40,21 +41,21 @@ pub(super) fn show(visit: &Visit) -> Result<Response> {
 
     let warnings: Vec<&String> = snapshot.warnings.iter().take(MAX_SHOWN_WARNINGS).collect();
     let values = context! {
-        counts,
-        uncovered,
-        certificate_problems,
-        warnings,
+        counts => Serde(&counts),
+        uncovered => Serde(&uncovered),
+        certificate_problems => Serde(&certificate_problems),
+        warnings => Serde(&warnings),
         warning_count => snapshot.warnings.len(),
-        problem => GatewayStatus::read(root)?.problem,
+        problem => Serde(GatewayStatus::read(root)?.problem),
         lease_count => leases::list(root)?.len(),
-        versions => VersionSummary::all(visit)?,
-        master_ports => snapshot.master_ports,
-        lan_address => router.lan.address.address,
-        upstream_router => router.wan.gateway,
-        node_address => router.external.pve,
-        nas_address => router.external.nas,
-        vm_addresses => router.external.vm.iter().collect::<Vec<_>>(),
-        admin_networks => router.lists.admin,
+        versions => Serde(VersionSummary::all(visit)?),
+        master_ports => Serde(&snapshot.master_ports),
+        lan_address => Serde(&router.lan.address.address),
+        upstream_router => Serde(&router.wan.gateway),
+        node_address => Serde(&router.external.pve),
+        nas_address => Serde(&router.external.nas),
+        vm_addresses => Serde(router.external.vm.iter().collect::<Vec<_>>()),
+        admin_networks => Serde(&router.lists.admin),
     };
     visit.render("overview.html", values)
 }

@@ -6,6 +6,7 @@ use cias_gateway::{change, edit, store};
 use cias_host::outcome::ErrorClass;
 use cias_web::Response;
 use minijinja::context;
+use minijinja::value::Serde;
 
 use super::diff::Diff;
 use crate::form::is_from_site_file;
@@ -24,13 +25,13 @@ pub(super) fn show(visit: &Visit, table: &EntryTable, error: Option<&str>) -> Re
 
     let remaining = without(&version.text, entry)?;
     let values = context! {
-        warnings => Review::preview(visit, &version.text, &remaining),
-        table,
-        error,
-        id => entry.id,
+        warnings => Serde(Review::preview(visit, &version.text, &remaining)),
+        table => Serde(&table),
+        error => Serde(&error),
+        id => Serde(&entry.id),
         seen => fingerprint(entry)?,
         is_from_site_file => is_from_site_file(entry),
-        diff => Diff::between(&version.text, &remaining),
+        diff => Serde(Diff::between(&version.text, &remaining)),
         action => table.entry_url("remove", &url_id),
         edit_url => table.entry_url("edit", &url_id),
     };

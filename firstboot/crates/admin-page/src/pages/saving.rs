@@ -3,6 +3,7 @@
 use anyhow::Result;
 use cias_gateway::change::{self, ChangeOutcome};
 use cias_web::{Response, StatusCode};
+use minijinja::value::Serde;
 use minijinja::{Value, context};
 
 use crate::form::{FormInputs, RejectedForm};
@@ -62,10 +63,10 @@ pub(super) fn render(
     values: Value,
 ) -> Result<Response> {
     let values = context! {
-        form => inputs,
-        invalid_fields => inputs.invalid_fields(),
-        failure => feedback.failure,
-        review => feedback.review,
+        form => Serde(&inputs),
+        invalid_fields => Serde(inputs.invalid_fields()),
+        failure => Serde(&feedback.failure),
+        review => Serde(&feedback.review),
         ..values
     };
     Ok(visit

@@ -4,6 +4,7 @@ use anyhow::{Context, Result};
 use cias_gateway::store;
 use cias_web::Response;
 use minijinja::context;
+use minijinja::value::Serde;
 
 use super::saving::{self, Feedback};
 use crate::form::SettingsForm;
@@ -34,7 +35,7 @@ fn render(visit: &Visit, form: &SettingsForm, feedback: &Feedback) -> Result<Res
         heading => "Settings",
         action => "/settings",
         cancel_url => "/",
-        client => visit.client,
+        client => Serde(&visit.client),
         remove_url => (),
         preview => (),
     };

@@ -5,6 +5,7 @@ use cias_gateway::change;
 use cias_gateway::store::{self, ConfigVersion};
 use cias_web::Response;
 use minijinja::context;
+use minijinja::value::Serde;
 use serde::Serialize;
 
 use super::diff::Diff;
@@ -38,7 +39,7 @@ impl VersionSummary {
 
 pub(super) fn show_list(visit: &Visit) -> Result<Response> {
     let versions = VersionSummary::all(visit)?;
-    visit.render("versions.html", context! { versions })
+    visit.render("versions.html", context! { versions => Serde(&versions) })
 }
 
 /// Shows what a version has changed. The oldest is compared with an empty file.
@@ -52,9 +53,9 @@ pub(super) fn show_one(visit: &Visit) -> Result<Response> {
     let values = context! {
         is_rollback => false,
         error => (),
-        version => VersionSummary::of(version),
+        version => Serde(VersionSummary::of(version)),
         base => previous.map(|previous| previous.number),
-        diff => Diff::between(previous.map_or("", |previous| &previous.text), &version.text),
+        diff => Serde(Diff::between(previous.map_or("", |previous| &previous.text), &version.text)),
     };
     visit.render("version.html", values)
 }
@@ -68,11 +69,11 @@ pub(super) fn show_rollback(visit: &Visit, error: Option<&str>) -> Result<Respon
 
     let values = context! {
         is_rollback => true,
-        warnings => Review::preview(visit, &active.text, &version.text),
-        error,
-        version => VersionSummary::of(version),
+        warnings => Serde(Review::preview(visit, &active.text, &version.text)),
+        error => Serde(&error),
+        version => Serde(VersionSummary::of(version)),
         base => active.number,
-        diff => Diff::between(&active.text, &version.text),
+        diff => Serde(Diff::between(&active.text, &version.text)),
     };
     visit.render("version.html", values)
 }

@@ -7,6 +7,7 @@ use cias_gateway::load::{self, RouterConfig};
 use cias_gateway::numbers::{self, Vmid};
 use cias_web::Response;
 use minijinja::context;
+use minijinja::value::Serde;
 use serde::Serialize;
 
 use crate::tables::VMS;
@@ -55,6 +56,7 @@ impl VmidPreview {
 pub(super) fn show(visit: &Visit) -> Result<Response> {
     let preview = VmidPreview::of(&visit.parameter("vmid"), &visit.snapshot.router);
     let templates = &visit.server.templates;
-    let fragment = templates.render("vmid-preview.html", context! { preview })?;
+    let fragment =
+        templates.render("vmid-preview.html", context! { preview => Serde(&preview) })?;
     Ok(Response::html(fragment))
 }

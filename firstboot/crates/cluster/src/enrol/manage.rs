@@ -159,9 +159,7 @@ impl fmt::Display for EnrolmentList {
 fn enrolled_servers(ledger: &Ledger, enrolment: &EnrolmentState) -> Vec<EnrolledServer> {
     let to_server = |entry: &LedgerEntry| {
         let application = enrolment.applications.get(&entry.machine);
-        let hardware = application
-            .map(|application| application.hardware.clone())
-            .unwrap_or_default();
+        let hardware = application.map_or_default(|application| application.hardware.clone());
         EnrolledServer {
             id: entry.machine,
             name: entry.identity.name.clone(),

@@ -172,6 +172,6 @@ mod tests {
             ErrorClass::of(&set_window(&tree.root(), 1).unwrap_err()),
             ErrorClass::TryLater
         );
-        assert!(tree.root().list_dir("/etc/pve").is_empty());
+        assert_eq!(tree.root().list_dir("/etc/pve"), [""; 0]);
     }
 }

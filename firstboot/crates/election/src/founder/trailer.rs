@@ -144,8 +144,8 @@ mod tests {
         let mut later = own.clone();
         later.keys.insert(0, ("of.a_later_release".into(), [1; 4]));
         for other in [later, FrameTrailer::default()] {
-            assert!(own.differing_keys(&other).is_empty());
-            assert!(other.differing_keys(&own).is_empty());
+            assert_eq!(own.differing_keys(&other), [""; 0]);
+            assert_eq!(other.differing_keys(&own), [""; 0]);
         }
     }
 }

@@ -76,8 +76,7 @@ impl FencingState {
     pub fn fencing_class(&self, id: u32) -> FencingClass {
         self.policy_in_force
             .as_ref()
-            .map(|policy| policy.fencing_class(id))
-            .unwrap_or_default()
+            .map_or_default(|policy| policy.fencing_class(id))
     }
 
     /// May this guest run now? `quorate_at` is when the node last had quorum in Proxmox VE.

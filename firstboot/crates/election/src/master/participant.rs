@@ -137,13 +137,11 @@ impl Participant {
     ) -> Self {
         let (ballot, position) = state
             .as_ref()
-            .map(|state| (state.ballot, state.position))
-            .unwrap_or_default();
+            .map_or_default(|state| (state.ballot, state.position));
         let voter_set = state.as_ref().map(|state| state.voter_set.clone());
         let voters = voter_set
             .as_ref()
-            .map(|voter_set| voter_set.voters.clone())
-            .unwrap_or_default();
+            .map_or_default(|voter_set| voter_set.voters.clone());
         // The running metadata server counts only if the last vote was this node's own, in that
         // term.
         let serving_term =

@@ -9,6 +9,7 @@ use std::path::PathBuf;
 
 use anyhow::{Context, Result};
 use cias_host::files;
+use cias_host::hex;
 use cias_host::outcome::ErrorClass;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
@@ -151,7 +152,7 @@ fn parse_record(record: &[u8]) -> Option<(usize, PersistentState)> {
 }
 
 fn checksum(text: &str) -> String {
-    format!("{:x}", Sha256::digest(text))
+    hex::encode(Sha256::digest(text))
 }
 
 #[cfg(test)]

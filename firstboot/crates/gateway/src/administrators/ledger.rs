@@ -83,7 +83,7 @@ mod tests {
             let mut ahead = ledger_of(later);
 
             assert_eq!(behind.merge(ledger_of(later)), ["alice"]);
-            assert!(ahead.merge(ledger_of(earlier)).is_empty());
+            assert_eq!(ahead.merge(ledger_of(earlier)), [""; 0]);
             assert!(behind.account("alice") == ahead.account("alice"));
         }
     }

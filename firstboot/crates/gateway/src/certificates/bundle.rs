@@ -61,15 +61,15 @@ impl CertificateBundle {
         let chain = chain_of(leaf, &certificates);
         let format = EncodeConfig::new().set_line_ending(LineEnding::LF);
         let ordered = chain.iter().map(|link| link.block).chain([key_block]);
-        let fields = &leaf.decoded.tbs_certificate;
+        let fields = leaf.decoded.tbs_certificate();
         Ok(Self {
             pem: ordered
                 .map(|block| pem::encode_config(block, format))
                 .collect(),
             dns_names: dns_names(&leaf.decoded)?,
-            issuer: fields.issuer.to_string(),
-            lacks_chain: chain.len() == 1 && fields.issuer != fields.subject,
-            not_before: fields.validity.not_before.to_unix_duration().as_secs(),
+            issuer: fields.issuer().to_string(),
+            lacks_chain: chain.len() == 1 && fields.issuer() != fields.subject(),
+            not_before: fields.validity().not_before.to_unix_duration().as_secs(),
             not_after: leaf.not_after(),
         })
     }
@@ -91,7 +91,7 @@ struct CertificateBlock<'b> {
 
 impl CertificateBlock<'_> {
     fn not_after(&self) -> u64 {
-        let validity = self.decoded.tbs_certificate.validity;
+        let validity = self.decoded.tbs_certificate().validity();
         validity.not_after.to_unix_duration().as_secs()
     }
 }
@@ -137,35 +137,35 @@ fn chain_of<'c>(
     certificates: &'c [CertificateBlock<'c>],
 ) -> Vec<&'c CertificateBlock<'c>> {
     let mut chain = vec![leaf];
-    let mut last = &leaf.decoded.tbs_certificate;
-    while last.issuer != last.subject {
+    let mut last = leaf.decoded.tbs_certificate();
+    while last.issuer() != last.subject() {
         let issuer = certificates.iter().find(|candidate| {
-            candidate.decoded.tbs_certificate.subject == last.issuer
+            candidate.decoded.tbs_certificate().subject() == last.issuer()
                 && chain.iter().all(|link| link.block != candidate.block)
         });
         let Some(issuer) = issuer else { break };
 
         chain.push(issuer);
-        last = &issuer.decoded.tbs_certificate;
+        last = issuer.decoded.tbs_certificate();
     }
     chain
 }
 
 /// The alternative names, or else the common name, which is how the proxy picks a certificate.
 fn dns_names(certificate: &Certificate) -> Result<Vec<String>, String> {
-    let fields = &certificate.tbs_certificate;
-    let extension = fields.get::<SubjectAltName>().map_err(|error| {
+    let fields = certificate.tbs_certificate();
+    let extension = fields.get_extension::<SubjectAltName>().map_err(|error| {
         format!("the certificate's names cannot be decoded ({error}): copy its file again")
     })?;
 
     let mut names = Vec::new();
-    for name in extension.map(|(_, names)| names.0).unwrap_or_default() {
+    for name in extension.map_or_default(|(_, names)| names.0) {
         if let GeneralName::DnsName(name) = name {
             names.push(name.as_str().to_ascii_lowercase());
         }
     }
     if names.is_empty() {
-        let attributes = fields.subject.0.iter().flat_map(|part| part.0.iter());
+        let attributes = fields.subject().iter();
         for attribute in attributes.filter(|attribute| attribute.oid == COMMON_NAME) {
             names.push(String::from_utf8_lossy(attribute.value.value()).to_ascii_lowercase());
         }
@@ -195,9 +195,9 @@ impl<'k> PublicKey<'k> {
             "RSA PRIVATE KEY" => (Some(RSA_ALGORITHM), block.contents()),
             "EC PRIVATE KEY" => (Some(EC_ALGORITHM), block.contents()),
             "PRIVATE KEY" => {
-                let key =
-                    pkcs8::PrivateKeyInfo::from_der(block.contents()).map_err(|_| DAMAGED_KEY)?;
-                (Some(key.algorithm.oid), key.private_key)
+                let key = pkcs8::PrivateKeyInfoRef::from_der(block.contents())
+                    .map_err(|_| DAMAGED_KEY)?;
+                (Some(key.algorithm.oid), key.private_key.as_bytes())
             }
             _ => (None, block.contents()),
         };
@@ -216,7 +216,7 @@ impl<'k> PublicKey<'k> {
             );
         }
 
-        let key = pkcs1::RsaPrivateKey::from_der(der).map_err(|_| DAMAGED_KEY)?;
+        let key = pkcs1::RsaPrivateKeyRef::from_der(der).map_err(|_| DAMAGED_KEY)?;
         let modulus = key.modulus.as_bytes();
         let bits = modulus.len() * 8;
         if bits < MIN_RSA_BITS {
@@ -229,10 +229,10 @@ impl<'k> PublicKey<'k> {
     }
 
     fn belongs_to(&self, certificate: &Certificate) -> bool {
-        let info = &certificate.tbs_certificate.subject_public_key_info;
+        let info = certificate.tbs_certificate().subject_public_key_info();
         let certified = info.subject_public_key.raw_bytes();
         match self {
-            Self::Rsa { modulus } => pkcs1::RsaPublicKey::from_der(certified)
+            Self::Rsa { modulus } => pkcs1::RsaPublicKeyRef::from_der(certified)
                 .is_ok_and(|key| key.modulus.as_bytes() == *modulus),
             Self::Ec { point: Some(point) } => *point == certified,
             Self::Ec { point: None } => {

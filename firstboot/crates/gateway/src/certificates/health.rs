@@ -54,7 +54,7 @@ impl CertificateHealth {
     /// What is wrong, and its remedy.
     pub fn problem(&self) -> Option<String> {
         let name = &self.name;
-        let time = self.expires_at.map(format_time).unwrap_or_default();
+        let time = self.expires_at.map_or_default(format_time);
         let state = match self.validity {
             Validity::Valid if self.renewal_failure.is_none() => return None,
             Validity::Valid | Validity::ExpiresSoon => {

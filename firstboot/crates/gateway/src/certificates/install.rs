@@ -88,8 +88,7 @@ impl Installer {
     pub(super) fn report(&self) -> InstallReport {
         self.last
             .as_ref()
-            .map(|last| last.report.clone())
-            .unwrap_or_default()
+            .map_or_default(|last| last.report.clone())
     }
 
     /// Returns why the proxy has rejected certificates, by their names.

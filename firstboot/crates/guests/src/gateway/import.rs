@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use cias_gateway::vm::GATEWAY_VM_ID;
 use cias_host::files;
+use cias_host::hex;
 use cias_host::outcome::ErrorClass;
 use cias_host::runner::Command;
 use cias_host::system::{Sysroot, System};
@@ -230,11 +231,11 @@ fn download_archive(
     }
 
     let mut file = File::open(&partial)?;
-    let mut hasher = Sha256::new();
+    let mut hasher = digest_io::IoWrapper(Sha256::new());
     let mut magic = Vec::new();
     file.by_ref().take(8).read_to_end(&mut magic)?;
     std::io::copy(&mut magic.chain(&file), &mut hasher).context("reading the archive")?;
-    let checksum = format!("{:x}", hasher.finalize());
+    let checksum = hex::encode(hasher.0.finalize());
 
     let extension = match gateway::archive_extension(&magic) {
         Some(extension) if checksum == *sha256 => extension,

@@ -7,6 +7,7 @@ use anyhow::{Context, Result, ensure};
 use cias_gateway::initial::InitialConfig;
 use cias_gateway::vm::GATEWAY_VM_ID;
 use cias_gateway::{ROUTER_TOML_PATH, load, probe, script, store};
+use cias_host::hex;
 use cias_host::outcome::ErrorClass;
 use cias_host::system::{Sysroot, System};
 use cias_host::wait::POLL_INTERVAL;
@@ -108,10 +109,7 @@ impl SetupStep {
             }
             _ => return Ok(None),
         };
-        Ok(Some((
-            key.to_owned(),
-            format!("{:x}", Sha256::digest(inputs)),
-        )))
+        Ok(Some((key.to_owned(), hex::encode(Sha256::digest(inputs)))))
     }
 
     /// The script calls that give a Zentyal its addresses.

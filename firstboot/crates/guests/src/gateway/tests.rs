@@ -302,8 +302,8 @@ fn a_gateway_that_lets_nobody_in_keeps_no_other_guest_from_starting() {
 fn a_download_is_imported_only_with_the_sites_checksum() {
     let good = b"\x89LZO and so on";
     let more = format!(
-        "url = \"http://192.0.2.7/hidden\"\nsha256 = \"{:x}\"\n",
-        Sha256::digest(good)
+        "url = \"http://192.0.2.7/hidden\"\nsha256 = \"{}\"\n",
+        cias_host::hex::encode(Sha256::digest(good))
     );
     for content in [&good[..], &good[..8]] {
         let tree = master_node();

@@ -308,7 +308,7 @@ mod tests {
 
         assert_eq!(merged.text, restored);
         assert!(merged.notes[0].contains("a_mfs:9/vm-9-state-suspend.raw"));
-        assert!(merged.needless_copies.is_empty());
+        assert_eq!(merged.needless_copies, [""; 0]);
     }
 
     #[test]

@@ -675,7 +675,7 @@ mod tests {
             };
             assert_eq!(
                 summary_for(nodes),
-                wanted.map(summary).unwrap_or_default(),
+                wanted.map_or_default(summary),
                 "{nodes}"
             );
         }

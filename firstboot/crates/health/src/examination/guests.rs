@@ -33,9 +33,7 @@ pub(crate) struct RunningGuests {
 impl RunningGuests {
     /// The running guests of this node.
     pub(crate) fn read(root: &Sysroot) -> Self {
-        let frozen = ElectorView::read_last(root)
-            .map(|view| view.fencing.frozen)
-            .unwrap_or_default();
+        let frozen = ElectorView::read_last(root).map_or_default(|view| view.fencing.frozen);
         let vms = &local::guests_with_processes(root, GuestKind::Vm) - &frozen;
         Self {
             vms: without_migrating(root, vms),

@@ -5,6 +5,7 @@ use std::sync::mpsc::{Receiver, channel};
 use std::time::Instant;
 
 use anyhow::{Context, Result};
+use cias_host::hex;
 use cias_host::logging;
 use cias_host::runner::Command;
 use cias_host::system::{Sysroot, System};
@@ -228,7 +229,7 @@ impl NodeReport {
             is_setting_up: node.is_setting_up,
             pve_version: Hardware::read(root).pve_version,
             online: members.unwrap_or_default().online_nodes(),
-            corosync_key_checksum: format!("{:x}", Sha256::digest(corosync_key)),
+            corosync_key_checksum: hex::encode(Sha256::digest(corosync_key)),
             conf_version: cluster::conf::read_local(root).version,
             hears_master: members::hears_master(root),
             rebuilder: root.read_trimmed(REBUILDING_MARKER),

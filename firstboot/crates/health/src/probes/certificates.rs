@@ -66,7 +66,7 @@ fn check_file(root: &Sysroot, path: &str) -> Result<Option<Problem>> {
     }
     let certificate =
         first_certificate(&pem).with_context(|| format!("{path} holds no certificate"))?;
-    let validity = certificate.tbs_certificate.validity;
+    let validity = certificate.tbs_certificate().validity();
     let [start, end] =
         [validity.not_before, validity.not_after].map(|it| it.to_unix_duration().as_secs());
     Ok(expiry_problem(path, start, end, clock::unix_now()))

@@ -99,6 +99,9 @@ mod tests {
                       Slave Interface: eth1\nMII Status: up\nAggregator ID: 2\n\n\
                       Slave Interface: eth2\nMII Status: down\nAggregator ID: 3\n";
         assert_eq!(outside_active_aggregator(status), ["eth0"]);
-        assert!(outside_active_aggregator(&status.replace("Aggregator", "Queue")).is_empty());
+        assert_eq!(
+            outside_active_aggregator(&status.replace("Aggregator", "Queue")),
+            [""; 0]
+        );
     }
 }

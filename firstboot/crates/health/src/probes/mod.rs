@@ -460,7 +460,7 @@ impl CachedMetadataClient {
         let answer = query(&server)
             .map_err(|error| hold::explanation(root, site).map_or(error, anyhow::Error::msg))?;
         // The steps may yet find that the cluster is diskless.
-        self.0 = Some(server).filter(|_| !node.is_setting_up);
+        self.0 = (!node.is_setting_up).then_some(server);
         Ok(Some(answer))
     }
 }

@@ -192,7 +192,7 @@ mod tests {
             ..super::super::example_node()
         };
         let problems = |fake: &Pve9Fake| check(&fake.on(tree.root()), &node).unwrap().unwrap();
-        assert!(problems(&commands()).is_empty());
+        assert_eq!(problems(&commands()), []);
 
         let losing = |ping: &str| commands().fails(&format!("ping -n -c 1 -w 2 -s {ping}"), 1, "");
         for (fake, wanted) in [

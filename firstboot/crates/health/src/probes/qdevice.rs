@@ -94,7 +94,7 @@ mod tests {
 
         let site = "[network]\nqdevice = '192.0.2.7'\n";
         assert!(problems("", "NR").is_none());
-        assert!(problems(site, "A,V,NMW").unwrap().is_empty());
+        assert_eq!(problems(site, "A,V,NMW").unwrap(), []);
         assert!(
             problems(site, "A,NV,NMW").unwrap()[0]
                 .message

@@ -355,11 +355,11 @@ mod tests {
                 ..now.clone()
             }];
             let now = [now];
-            assert!(warnings(&now).is_empty());
-            assert!(warnings(&before).is_empty());
+            assert_eq!(warnings(&now), [""; 0]);
+            assert_eq!(warnings(&before), [""; 0]);
             assert_eq!(warnings(&now), [id]);
             // The guest is destroyed, so the next one with its id starts afresh.
-            assert!(warnings(&[]).is_empty());
+            assert_eq!(warnings(&[]), [""; 0]);
         }
     }
 }

@@ -262,7 +262,7 @@ mod tests {
             .map(|(_, problem, _)| problem.split_once(" is not possible on").unwrap().0)
             .collect();
         assert_eq!(found, ["corosync", "migration", "moosefs"]);
-        assert!(unsupported_keys(Platform::Pve9, &site).is_empty());
+        assert_eq!(unsupported_keys(Platform::Pve9, &site), []);
     }
 
     #[test]

@@ -69,10 +69,7 @@ impl<'n, E: DaemonEnvironment> ElectionDaemon<'n, E> {
         mut participant: Participant,
         last: Option<ElectorView>,
     ) -> Result<Self> {
-        let fencing = last
-            .as_ref()
-            .map(|last| last.fencing.clone())
-            .unwrap_or_default();
+        let fencing = last.as_ref().map_or_default(|last| last.fencing.clone());
         let fencer = GuestFencer::new(fencing, environment.now());
 
         if let Some(last) = last {

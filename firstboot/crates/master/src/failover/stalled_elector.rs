@@ -109,6 +109,9 @@ mod tests {
     #[test]
     fn a_machine_that_stood_still_has_no_stalled_daemon() {
         let wakes_a_second_later = |now| if now == 300 { 20 } else { now };
-        assert!(firings((1..=20).chain(300..330), wakes_a_second_later).is_empty());
+        assert_eq!(
+            firings((1..=20).chain(300..330), wakes_a_second_later),
+            [0_u64; 0]
+        );
     }
 }

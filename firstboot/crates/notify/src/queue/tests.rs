@@ -55,7 +55,7 @@ fn the_backoff_grows_and_sent_messages_leave_the_queue() {
     // After a boot no pause is known.
     QueueSender::new(1).retry_due_at(&system, &site, seconds(0));
     assert_eq!(takes.lines().len(), 2);
-    assert!(queued_files(&system.root).is_empty());
+    assert_eq!(queued_files(&system.root), [""; 0]);
 }
 
 #[test]
@@ -145,7 +145,7 @@ fn the_queue_is_bounded_in_size_and_age_and_drops_permanent_failures() {
         lines.len() == MAX_QUEUED_MESSAGES + 1 && lines[MAX_QUEUED_MESSAGES].starts_with("wget "),
         "{lines:?}"
     );
-    assert!(queued_files(&system.root).is_empty());
+    assert_eq!(queued_files(&system.root), [""; 0]);
     let text = log.text();
     assert!(
         text.contains("is dropped: it waited for 3 days") && !text.contains("T0KEN"),

@@ -46,7 +46,7 @@ fn apply_until_done(tree: &Tree, fake: &Fake, site: &Site) -> Vec<String> {
     let found = step.check(&system).unwrap();
     assert!(found.warnings.is_empty(), "{:?}", found.warnings);
     if !found.todo.is_empty() {
-        assert!(step.apply(&system).unwrap().is_empty());
+        assert_eq!(step.apply(&system).unwrap(), [""; 0]);
     }
     assert_eq!(step.check(&system).unwrap(), StepFinding::done());
     found.todo
@@ -76,14 +76,14 @@ fn the_relay_is_set_and_all_else_stays_and_a_second_run_does_nothing() {
     let wanted = STOCK_MAIN_CF.replace("relayhost =", "relayhost = [mail.example.com]:25")
         + "smtp_tls_security_level = may\n";
     assert_eq!(main_cf(&tree), wanted);
-    assert!(apply_until_done(&tree, &fake, &site(false)).is_empty());
+    assert_eq!(apply_until_done(&tree, &fake, &site(false)), [""; 0]);
     // An administrator's change of another setting stays; a change of ours is reverted.
     std::fs::write(
         tree.root().path(MAIN_CF),
         main_cf(&tree).replace("= 7", "= 8"),
     )
     .unwrap();
-    assert!(apply_until_done(&tree, &fake, &site(false)).is_empty());
+    assert_eq!(apply_until_done(&tree, &fake, &site(false)), [""; 0]);
     std::fs::write(
         tree.root().path(MAIN_CF),
         main_cf(&tree).replace(":25", ":26"),
@@ -116,7 +116,7 @@ fn the_password_is_only_in_a_private_file_and_is_removed_with_its_user() {
         .unwrap()
         .apply(&system)
         .unwrap();
-    assert!(apply_until_done(&tree, &fake, &site(true)).is_empty());
+    assert_eq!(apply_until_done(&tree, &fake, &site(true)), [""; 0]);
     let text = main_cf(&tree);
     for line in [
         "relayhost = [mail.example.com]:587",

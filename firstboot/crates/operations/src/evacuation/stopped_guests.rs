@@ -11,6 +11,7 @@ use cias_cluster::peers;
 use cias_guests::ha::{ha_manager, ha_resources};
 use cias_guests::local::autostart::is_autostart_pending;
 use cias_guests::local::control;
+use cias_host::hex;
 use cias_host::system::{Sysroot, System};
 use cias_host::{clock, files};
 use cias_notify::Event;
@@ -115,10 +116,7 @@ fn fingerprints(root: &Sysroot, me: &str, guest: &GuestConfig) -> Result<BTreeSe
 
     let mut found = guest.macs.clone();
     found.extend(settings.get("smbios1").map(str::to_owned));
-    found.insert(format!(
-        "{:x}",
-        Sha256::digest(serde_json::to_vec(&sorted)?)
-    ));
+    found.insert(hex::encode(Sha256::digest(serde_json::to_vec(&sorted)?)));
     Ok(found)
 }
 
@@ -359,7 +357,7 @@ mod tests {
         assert_eq!(due(), [101, 102]);
 
         put(&root.path(&peers::maintenance_marker("a")), "[]");
-        assert!(due().is_empty());
+        assert_eq!(due(), [0_u32; 0]);
 
         for (current, age, failure, wanted) in [
             ("a", 4000, None, &[101][..]),

@@ -7,6 +7,7 @@ use cias_cluster::enrol::{kept_key, returning};
 use cias_cluster::peers::ClusterPeer;
 use cias_cluster::site_file;
 use cias_guests::gateway::rotation as gateway_keys;
+use cias_host::hex;
 use cias_host::outcome::{self, ErrorClass};
 use cias_host::runner::Command;
 use cias_host::system::Sysroot;
@@ -295,7 +296,7 @@ fn rotate_gateway_keys(local_node: &LocalNode, master: &ClusterPeer) -> Result<O
 fn generate_secrets(local_node: &LocalNode) -> Result<NewSecrets> {
     let random = cias_host::random::bytes::<64>()?;
     let [key, password] =
-        [&random[..32], &random[32..]].map(|bytes| format!("{:x}", Sha256::digest(bytes)));
+        [&random[..32], &random[32..]].map(|bytes| hex::encode(Sha256::digest(bytes)));
     let mut values = vec![
         ("key".to_owned(), key),
         ("vrrp_password".to_owned(), password[..8].to_owned()),

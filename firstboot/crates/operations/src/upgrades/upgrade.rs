@@ -6,6 +6,7 @@ use anyhow::{Context, Result};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use cias_host::files;
+use cias_host::hex;
 use cias_host::outcome::ErrorClass;
 use cias_host::runner::Command;
 use cias_machine::packages::MOOSEFS_4_PACKAGES;
@@ -154,7 +155,7 @@ fn require_readable_by(site_toml: &str, version: &str) -> Result<()> {
 }
 
 fn checksum(package: &[u8]) -> String {
-    format!("{:x}", Sha256::digest(package))
+    hex::encode(Sha256::digest(package))
 }
 
 fn control_field(local_node: &LocalNode, path: &Path, name: &str) -> Result<String> {

@@ -192,9 +192,7 @@ impl PowerSigns {
 
 /// Counts the guests of this node that the loss of the other nodes does not stop at once.
 fn independent_guests(root: &Sysroot) -> usize {
-    let heartbeat = ElectorView::read_fresh(root)
-        .map(|view| view.fencing.heartbeat)
-        .unwrap_or_default();
+    let heartbeat = ElectorView::read_fresh(root).map_or_default(|view| view.fencing.heartbeat);
     let frozen = heartbeat.frozen_guests();
 
     let mut vms = local::guests_with_processes(root, GuestKind::Vm);
@@ -248,8 +246,7 @@ pub(crate) fn read_ups(local_node: &LocalNode) -> Option<UpsStatus> {
             .system
             .runner
             .run(&command.timeout(Duration::from_secs(10)))
-            .map(|output| output.stdout)
-            .unwrap_or_default()
+            .map_or_default(|output| output.stdout)
     };
     let apc = stdout_of(Command::new("apcaccess").arg("status"));
 

@@ -225,11 +225,7 @@ impl HaRules {
         }
 
         for rule in &self.together {
-            let group = rule
-                .guests
-                .first()
-                .map(|id| self.group_of(*id))
-                .unwrap_or_default();
+            let group = rule.guests.first().map_or_default(|id| self.group_of(*id));
             let node_rules = naming(&self.nodes, &group);
             if node_rules.len() > 1 {
                 dropped.extend(node_rules.into_iter().chain([rule]));

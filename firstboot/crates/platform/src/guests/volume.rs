@@ -138,9 +138,7 @@ impl Volume {
             }
 
             volume.storage = Some(storage_name.to_owned());
-            volume.storage_type = storage
-                .map(|storage| storage.kind.clone())
-                .unwrap_or_default();
+            volume.storage_type = storage.map_or_default(|storage| storage.kind.clone());
             volume.path = directory.and_then(|directory| file_in_storage(directory, inside));
             volume.logical_volume = storage
                 .and_then(|storage| storage.properties.get("vgname"))

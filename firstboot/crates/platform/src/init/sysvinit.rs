@@ -219,7 +219,9 @@ fn has_runlevel_link(root: &Sysroot, prefix: char, service: &str) -> bool {
 
 /// The present runlevel, which is the lowest byte of its record's `ut_pid`.
 fn runlevel(utmp: &[u8]) -> Option<u8> {
-    utmp.chunks_exact(UTMP_RECORD_SIZE)
+    utmp.as_chunks::<UTMP_RECORD_SIZE>()
+        .0
+        .iter()
         .find(|record| record.starts_with(&RUN_LVL))
         .map(|record| record[4])
 }

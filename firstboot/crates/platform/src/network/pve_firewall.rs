@@ -197,8 +197,13 @@ impl<'a> Rule<'a> {
         }
 
         let value = |names: &[&str]| {
-            let is_named = |pair: &&[&str]| names.contains(&pair[0].trim_start_matches('-'));
-            options.chunks_exact(2).find(is_named).map(|pair| pair[1])
+            let is_named = |pair: &&[&str; 2]| names.contains(&pair[0].trim_start_matches('-'));
+            options
+                .as_chunks()
+                .0
+                .iter()
+                .find(is_named)
+                .map(|pair| pair[1])
         };
         if *action != "ACCEPT" && value(&["source", "dest", "i", "iface", "sport"]).is_some() {
             return None;

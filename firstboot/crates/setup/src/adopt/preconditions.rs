@@ -186,7 +186,7 @@ mod tests {
     fn a_fresh_server_passes_and_each_obstacle_is_named() {
         let site = example_site();
         let tree = cias_host::testing::Tree::from_text("/etc/\n");
-        assert!(good().refusals(&tree.root(), &site).is_empty());
+        assert_eq!(good().refusals(&tree.root(), &site), [""; 0]);
         assert_eq!(good().warnings(), ["eth1 has no link"]);
         let identity = NodeIdentity {
             address: [10, 254, 0, 1].into(),

@@ -14,6 +14,7 @@ use cias_site::{NodeIdentity, Site};
 use cias_state::journal::NodeRole;
 use cias_state::step::Step;
 use minijinja::context;
+use minijinja::value::Serde;
 
 use super::interfaces::{INTERFACES_FILE, replace_bond_nics};
 use super::role::SettledRole;
@@ -149,18 +150,18 @@ fn render_interfaces(
         "interfaces",
         stack.interfaces_template(),
         context! {
-            nics => facts.used_nics().collect::<Vec<_>>(),
+            nics => Serde(facts.used_nics().collect::<Vec<_>>()),
             miimon => net.bond_miimon,
-            mode => net.bond_mode,
+            mode => Serde(&net.bond_mode),
             mtu => net.mtu,
             vlan => net.vlan,
-            guest_vlans => net.guest_vlans,
-            vlan_aware_bridge => net.vlan_aware.then(|| vlan_aware_bridge(net.vlan)),
-            address => identity.map(|identity| identity.address),
-            netmask => net.lan.mask(),
+            guest_vlans => Serde(&net.guest_vlans),
+            vlan_aware_bridge => Serde(net.vlan_aware.then(|| vlan_aware_bridge(net.vlan))),
+            address => Serde(identity.map(|identity| identity.address)),
+            netmask => Serde(net.lan.mask()),
             prefix => net.lan.prefix,
-            gateway => net.gateway,
-            extra_interfaces => extra_interfaces.unwrap_or_default(),
+            gateway => Serde(&net.gateway),
+            extra_interfaces => Serde(extra_interfaces.unwrap_or_default()),
         },
     )
 }
@@ -174,12 +175,12 @@ fn host_name_files(
     let hosts = render(
         "hosts",
         include_str!("../../../../../overlay/templates/hosts.j2"),
-        context! { address => identity.address, fqdn => identity.fqdn, name => identity.name, master => site.network.vip },
+        context! { address => Serde(&identity.address), fqdn => Serde(&identity.fqdn), name => Serde(&identity.name), master => Serde(&site.network.vip) },
     )?;
     let resolvers = render(
         "resolv.conf",
         include_str!("../../../../../overlay/templates/resolv.conf.j2"),
-        context! { domain => site.site.domain, dns => site.network.dns },
+        context! { domain => Serde(&site.site.domain), dns => Serde(&site.network.dns) },
     )?;
 
     let merged =

@@ -148,7 +148,7 @@ fn add_others(root: &Sysroot, others: &[(String, Ipv4Addr)]) {
 fn apply_step(site: &Site, role: MasterRole, system: &System) -> usize {
     let step = MaintainInventory::new(site, role);
     let todo = step.check(system).unwrap().todo;
-    assert!(!todo.is_empty());
+    assert_ne!(todo, [""; 0]);
     assert_eq!(step.apply(system).unwrap(), [""; 0]);
     let next_run = MaintainInventory::new(site, role);
     assert_eq!(next_run.check(system).unwrap(), StepFinding::done());

@@ -227,7 +227,7 @@ mod tests {
         let root = tree.root();
         std::fs::remove_file(root.path(METADATA)).unwrap();
         assert_eq!(examine(&root), LoneVerdict::Unused);
-        assert!(disks_of_own_file_system(&root).unwrap().is_empty());
+        assert_eq!(disks_of_own_file_system(&root).unwrap(), [""; 0]);
     }
 
     #[test]

@@ -146,7 +146,9 @@ impl SecretFilter {
     /// The windows of a line that are part of a secret.
     fn known_secret_ranges(&self, line: &[u8]) -> impl Iterator<Item = Range<usize>> {
         let halves = line
-            .chunks_exact(HALF_WINDOW_SIZE)
+            .as_chunks::<HALF_WINDOW_SIZE>()
+            .0
+            .iter()
             .enumerate()
             .filter(|(_, half)| self.half_windows.contains(*half));
         // The windows in which this is the first aligned half window.

@@ -43,8 +43,8 @@ impl Inputs {
         let settings = Reading::<PageSettings>::read_last(root);
         let own = Reading::<NodeReading>::read_last(root);
         Self {
-            settings: settings.map(|reading| reading.value).unwrap_or_default(),
-            own_name: own.map(|own| own.value.progress.name).unwrap_or_default(),
+            settings: settings.map_or_default(|reading| reading.value),
+            own_name: own.map_or_default(|own| own.value.progress.name),
             election: Reading::read_last(root),
             cluster: Reading::read_last(root),
             guests: Reading::read_last(root),
@@ -98,9 +98,7 @@ impl Inputs {
 
     fn election(&self) -> Election {
         let reading = value_of(self.election.as_ref());
-        let mut election = reading
-            .map(|reading| reading.election.clone())
-            .unwrap_or_default();
+        let mut election = reading.map_or_default(|reading| reading.election.clone());
         election.has_quorum = fresh_value_of(self.cluster.as_ref()).map(|pve| pve.has_quorum);
 
         // Without votes to go by, the Master is the node that says so.

@@ -79,7 +79,7 @@ pub(super) fn list(inputs: &Inputs, election: &Election, guests: &[Guest]) -> Ve
             version: server.progress.map(|progress| progress.version.clone()),
             setup,
             guest_count: guest_counts.get(name).copied().unwrap_or(0),
-            disks: disks.map(|disks| disks.0.clone()).unwrap_or_default(),
+            disks: disks.map_or_default(|disks| disks.0.clone()),
             load: inputs
                 .fresh_report(name)
                 .filter(|_| server.is_reachable)

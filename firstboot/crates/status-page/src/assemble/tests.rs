@@ -136,11 +136,11 @@ fn the_page_does_not_advise_removing_a_server_that_is_joining_or_has_joined() {
         }),
         ..ServerProgress::default()
     }])));
-    assert!(under_way.into_snapshot(0).findings.is_empty());
+    assert_eq!(under_way.into_snapshot(0).findings, []);
 
     let mut finished = examined_during_a_join();
     election_of(&mut finished).changed_at_ms = monotonic_ms() + 60_000;
-    assert!(finished.into_snapshot(0).findings.is_empty());
+    assert_eq!(finished.into_snapshot(0).findings, []);
 }
 
 #[test]

@@ -189,7 +189,7 @@ mod tests {
         assert!(tree.root().read_text(GATEWAY_BACKUP_CRON.path).unwrap().contains(
             "\n0 4 * * 1 root export PATH=/usr/sbin:/usr/bin:/sbin:/bin; test ! -x /usr/sbin/cias-firstboot || cias-firstboot backup-gateway "
         ));
-        assert!(apply_step(&tree).is_empty());
+        assert_eq!(apply_step(&tree), [""; 0]);
     }
 
     #[test]
@@ -246,7 +246,7 @@ mod tests {
             std::fs::read_to_string(&path).unwrap()
         );
         std::fs::write(&path, &added).unwrap();
-        assert!(apply_step(&tree).is_empty());
+        assert_eq!(apply_step(&tree), [""; 0]);
         std::fs::write(&path, added.replace("0 4 * * 1 root", "0 5 * * 1 root")).unwrap();
         assert_eq!(apply_step(&tree).len(), 1);
         assert_eq!(std::fs::read_to_string(&path).unwrap(), added);

@@ -585,7 +585,7 @@ mod tests {
                 nas[1]
             ]
         );
-        assert!(warnings.is_empty());
+        assert_eq!(warnings, [""; 0]);
         assert_eq!(
             wanted_storages(&Pve3Storages, &site(), false).len(),
             1,

@@ -530,7 +530,7 @@ mod tests {
         let system = fake.on(tree.root());
         let step = storages();
         assert_eq!(step.check(&system).unwrap().todo.len(), 5);
-        assert!(step.apply(&system).unwrap().is_empty());
+        assert_eq!(step.apply(&system).unwrap(), [""; 0]);
         assert_eq!(step.check(&system).unwrap(), StepFinding::done());
         let found = defined_storages(&system.root).unwrap();
         let ids: Vec<&str> = found.keys().map(String::as_str).collect();
@@ -732,7 +732,7 @@ mod tests {
             let fake = pvesm(&tree);
             let system = fake.on(tree.root());
             assert_eq!(storages().check(&system).unwrap().todo.len(), 4);
-            assert!(storages().apply(&system).unwrap().is_empty());
+            assert_eq!(storages().apply(&system).unwrap(), [""; 0]);
             let wanted = format!(
                 "/mnt/mfs/dump should be a link to the archives in backup/dump, but {what} is in its place: move that elsewhere, and `cias run` makes the link"
             );

@@ -314,7 +314,7 @@ mod tests {
 
             daemon.hold(&system.root).unwrap();
             daemon.control_unless_held(&system, action).unwrap();
-            assert!(fake.lines().is_empty());
+            assert_eq!(fake.lines(), [""; 0]);
 
             files::remove(&system.root.path(&daemon.hold_marker())).unwrap();
             daemon.control_unless_held(&system, action).unwrap();

@@ -181,7 +181,7 @@ impl BundleWriter {
         };
         let lines = header.to_lines(site, settings)?;
 
-        let mut hasher = Sha256::new();
+        let mut hasher = digest_io::IoWrapper(Sha256::new());
         let start = || SIGNATURE.chain(lines.as_bytes());
         std::io::copy(&mut start().chain(&base.file), &mut hasher)
             .context("reading the metadata")?;
@@ -189,7 +189,7 @@ impl BundleWriter {
         let mut log_bytes = 0;
         files::write_with(path, 0o600, |file| {
             std::io::copy(&mut start().chain(&base.file), file)?;
-            file.write_all(&hasher.finalize())?;
+            file.write_all(&hasher.0.finalize())?;
             log_bytes = std::io::copy(&mut changes.reader(), file)?;
             Ok(())
         })?;

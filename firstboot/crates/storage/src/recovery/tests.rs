@@ -243,7 +243,7 @@ fn a_reinstalled_server_waits_unless_its_disk_belongs_to_its_cluster() {
     }
     put(&root.path(MOOSEFS_CREATED), "old\n");
     check().unwrap();
-    assert!(late_disks().is_empty());
+    assert_eq!(late_disks(), [""; 0]);
 
     // A server that runs without a record was restored by hand.
     for (record, may_start) in [("", true), ("new", false)] {
@@ -269,7 +269,7 @@ fn a_reinstalled_server_waits_unless_its_disk_belongs_to_its_cluster() {
     put(&root.path(hold::KEEPS_CHUNKS_MARKER), "");
     assert_eq!(late_disks(), [DISK]);
     chunks::keep(&root, DISK).unwrap();
-    assert!(late_disks().is_empty());
+    assert_eq!(late_disks(), [""; 0]);
     assert!(root.exists(&format!("{}/{CHUNK}", chunks::kept_dir(DISK))));
 }
 

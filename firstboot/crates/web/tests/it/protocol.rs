@@ -105,7 +105,7 @@ fn a_large_file_arrives_intact_and_reports_its_progress() {
 
     let answer = server.exchange(GET);
 
-    assert!(status_and_body(&answer) == ("200", &content));
+    assert_eq!(status_and_body(&answer), ("200", content.as_str()));
     let reports: Vec<_> = progress.try_iter().collect();
     assert!(reports.len() > 1 && reports.is_sorted(), "{reports:?}");
     assert_eq!(reports.last(), Some(&(1_500_000, 1_500_000)));

@@ -145,11 +145,9 @@ fn the_password_of_a_file_that_the_last_release_took_is_set_once() {
         .apply(&root)
         .unwrap();
     assert_eq!(password(&root), hash("b"));
-    assert!(
-        LoginChanges::left_undone(&root)
-            .unwrap()
-            .describe()
-            .is_empty()
+    assert_eq!(
+        LoginChanges::left_undone(&root).unwrap().describe(),
+        [""; 0]
     );
 }
 

@@ -317,7 +317,7 @@ fn a_masters_offer_is_taken_once_and_only_if_it_answers() {
         },
         now,
     );
-    assert!(network.servers[1].receive(&stale, now).is_empty());
+    assert_eq!(network.servers[1].receive(&stale, now), []);
     assert_eq!(network.servers[1].counters().stale, 1);
     let other = network.servers[0].offer(
         IdentityOffer {
@@ -326,7 +326,7 @@ fn a_masters_offer_is_taken_once_and_only_if_it_answers() {
         },
         now,
     );
-    assert!(network.servers[1].receive(&other, now).is_empty());
+    assert_eq!(network.servers[1].receive(&other, now), []);
     let frame = network.servers[0].offer(offer.clone(), now);
     let events = network.servers[1].receive(&frame, now);
     assert_eq!(
@@ -379,7 +379,7 @@ fn a_recorded_request_gets_no_identity() {
     let request = network.frames.iter().find(is_request).unwrap().clone();
     network.servers.pop();
     network.run(6 * SECOND);
-    assert!(network.servers[0].receive(&request, network.now).is_empty());
+    assert_eq!(network.servers[0].receive(&request, network.now), []);
     assert_eq!(network.servers[0].counters().stale, 1);
 }
 
@@ -569,7 +569,7 @@ fn reflected_frames_are_no_duplicate_id_but_another_server_with_the_same_id_is()
     network.run(60 * SECOND);
     for old in network.frames.clone() {
         let now = network.now;
-        assert!(network.servers[0].receive(&old, now).is_empty());
+        assert_eq!(network.servers[0].receive(&old, now), []);
     }
     assert_eq!(network.servers[0].counters().duplicate_id, 0);
     network.power_on(50, |me| me.id = MachineId([1; 16]));

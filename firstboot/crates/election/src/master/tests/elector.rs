@@ -89,11 +89,7 @@ fn a_candidate_takes_over_with_a_majority_and_admits_clients_once_a_peer_has_the
         actions,
         [ElectorAction::GrantSlot(1), ElectorAction::TakeOver(2)]
     );
-    assert!(
-        elector
-            .on_metadata_restored(2, &BTreeSet::new(), START)
-            .is_empty()
-    );
+    assert_eq!(elector.on_metadata_restored(2, &BTreeSet::new(), START), []);
 
     let actions = elector.on_metadata_restored(2, &BTreeSet::from([id(2)]), START);
     assert_eq!(actions, [ElectorAction::AdmitClients(2)]);
@@ -105,7 +101,7 @@ fn a_vote_that_arrives_after_the_lease_would_have_expired_opens_nothing() {
     let (mut elector, vote) = candidate();
     let too_late = START + ElectorTiming::default().lease;
 
-    assert!(elector.receive(id(2), vote, too_late).is_empty());
+    assert_eq!(elector.receive(id(2), vote, too_late), []);
     assert!(!elector.holds_lease(too_late));
 }
 
@@ -130,11 +126,7 @@ fn a_vote_goes_to_another_candidate_only_after_it_has_expired() {
     let just_before = expiry.saturating_sub(Duration::from_millis(1));
 
     assert!(grants_vote(&elector.receive(id(0), vote_request(1), START)));
-    assert!(
-        elector
-            .receive(id(2), vote_request(2), just_before)
-            .is_empty()
-    );
+    assert_eq!(elector.receive(id(2), vote_request(2), just_before), []);
 
     let actions = elector.receive(id(2), vote_request(2), expiry);
     assert_eq!(actions[0], ElectorAction::SaveBallot(elector.ballot()));

@@ -94,7 +94,8 @@ impl<'a> KeyFile<'a> {
 
 fn fixed_width_signature(der: &[u8]) -> Option<Vec<u8>> {
     let mut signature = Vec::new();
-    for number in <[UintRef; 2]>::from_der(der).ok()? {
+    let numbers: [UintRef; 2] = Vec::from_der(der).ok()?.try_into().ok()?;
+    for number in numbers {
         let padding = NUMBER_BYTES.checked_sub(number.as_bytes().len())?;
         signature.resize(signature.len() + padding, 0);
         signature.extend(number.as_bytes());

@@ -237,7 +237,7 @@ impl<'a> AcmeSession<'a> {
             None => header["jwk"] = serde_json::from_str(&self.account_key.jwk()?)?,
         }
         let header = base64url(header.to_string());
-        let payload = base64url(payload.map(Value::to_string).unwrap_or_default());
+        let payload = base64url(payload.map_or_default(Value::to_string));
         let signature = base64url(self.account_key.sign(&format!("{header}.{payload}"))?);
 
         let body = json!({"protected": header, "payload": payload, "signature": signature});

@@ -35,7 +35,7 @@ impl Source for ArrivalListener {
         }
 
         let cluster = Reading::<ClusterReading>::read_last(root);
-        let ledger = cluster.map(|it| it.value.nodes).unwrap_or_default();
+        let ledger = cluster.map_or_default(|it| it.value.nodes);
         let mut servers = Vec::new();
         for (mac, progress) in listener.servers() {
             let mut progress = progress.clone();

@@ -112,7 +112,7 @@ mod tests {
         let fstab = "UUID=0a1b2c3d-0000-4000-8000-000000000001 /data/disk1 ext3 noauto 0 0\n";
         std::fs::write(root.path("/etc/fstab"), fstab).unwrap();
 
-        assert!(measure_all(&root, &[]).unwrap().is_empty());
+        assert_eq!(measure_all(&root, &[]).unwrap(), []);
 
         Reading::now(NodeReading::default()).publish(&root).unwrap();
         assert_eq!(

@@ -36,7 +36,7 @@ impl Source for ElectionWatcher {
             None => ElectionStatus::read(root).unwrap_or_default(),
         };
         let election = summarise(status, view.as_ref(), site);
-        let nodes = view.as_ref().map(heard_nodes).unwrap_or_default();
+        let nodes = view.as_ref().map_or_default(heard_nodes);
 
         self.note_change(&election, &nodes);
         if election.master.is_some() {
@@ -131,7 +131,7 @@ fn heard_nodes(view: &ElectorView) -> Vec<HeardNode> {
             address,
             is_reachable,
             running_vms: complete.map(|heartbeat| heartbeat.guests.clone()),
-            frozen_guests: heartbeat.map(|it| it.frozen_guests()).unwrap_or_default(),
+            frozen_guests: heartbeat.map_or_default(|it| it.frozen_guests()),
         };
         nodes.insert(&status.name, node);
     }

@@ -74,9 +74,7 @@ impl ThisNode {
 
 /// The name is empty until a Master or the election has given the server one.
 fn read_progress(root: &Sysroot, journal: &JournalState) -> Result<ServerProgress> {
-    let agent = runtime::read(root)?
-        .map(|agent| agent.published)
-        .unwrap_or_default();
+    let agent = runtime::read(root)?.map_or_default(|agent| agent.published);
     let status =
         NodeStatus::from_journal(journal, false).with_stop_reason(agent.stopped.as_deref());
     let mut progress = ServerProgress {

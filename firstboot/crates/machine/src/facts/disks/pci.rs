@@ -62,6 +62,6 @@ mod tests {
         assert_eq!(controllers_without_driver(&tree.root()), ["0000:02:00.0"]);
 
         let old_kernel = Tree::from_text(SERVER);
-        assert!(controllers_without_driver(&old_kernel.root()).is_empty());
+        assert_eq!(controllers_without_driver(&old_kernel.root()), [""; 0]);
     }
 }

@@ -192,8 +192,7 @@ impl DeviceStack {
     pub(super) fn device_number(&self, name: &str) -> String {
         self.devices
             .get(name)
-            .map(|device| device.number.clone())
-            .unwrap_or_default()
+            .map_or_default(|device| device.number.clone())
     }
 
     /// All devices stacked on `disk` and its partitions, lowest first.

@@ -57,7 +57,7 @@ fn the_system_is_found_through_lvm_and_by_a_partition() {
             .collect::<Vec<_>>(),
         ["sda1", "sda2"]
     );
-    assert!(disks.values().filter(|disk| disk.system).count() == 1);
+    assert_eq!(disks.values().filter(|disk| disk.system).count(), 1);
 }
 
 #[test]

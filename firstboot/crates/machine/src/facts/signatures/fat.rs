@@ -122,7 +122,12 @@ impl<D: Read + Seek> FatReader<D> {
         let bytes = self.read_chain(directory.first_cluster, MAX_DIRECTORY_SIZE)?;
         let mut entries = Vec::new();
         let mut long_name_parts: Vec<&[u8]> = Vec::new();
-        for raw in bytes.chunks_exact(ENTRY_SIZE).take_while(|raw| raw[0] != 0) {
+        for raw in bytes
+            .as_chunks::<ENTRY_SIZE>()
+            .0
+            .iter()
+            .take_while(|raw| raw[0] != 0)
+        {
             let attributes = raw[11];
             if raw[0] != DELETED && attributes == ATTRIBUTES_OF_LONG_NAME {
                 long_name_parts.push(raw);

@@ -148,14 +148,8 @@ fn md(ends: &DiskEnds) -> Vec<Signature> {
         .flatten()
         .filter(|at| ends.has_magic(*at, &MAGIC) && ends.u32_at(*at + 4) == Some(1))
         .map(|at| {
-            let name = ends
-                .bytes_at(at + 32, 32)
-                .map(decode_label)
-                .unwrap_or_default();
-            let id = ends
-                .bytes_at(at + 16, 16)
-                .map(format_uuid)
-                .unwrap_or_default();
+            let name = ends.bytes_at(at + 32, 32).map_or_default(decode_label);
+            let id = ends.bytes_at(at + 16, 16).map_or_default(format_uuid);
             Signature::new(SignatureKind::MdRaid, at)
                 .with_uuid(ends.bytes_at(at + 168, 16))
                 .with_group(name, id)

@@ -122,8 +122,10 @@ fn apply_fixups(mut bytes: Vec<u8>, magic: &[u8]) -> io::Result<Vec<u8>> {
     }
 
     for (sector, original) in bytes
-        .chunks_exact_mut(SECTOR_SIZE)
-        .zip(fixups.chunks_exact(2).skip(1))
+        .as_chunks_mut::<SECTOR_SIZE>()
+        .0
+        .iter_mut()
+        .zip(fixups.as_chunks::<2>().0.iter().skip(1))
     {
         if sector[SECTOR_SIZE - 2..] != fixups[..2] {
             return Err(corrupt("a record of it was written in part"));
@@ -156,7 +158,9 @@ fn collect_names(index: &[u8], found: &mut Vec<String>) -> io::Result<()> {
         }
 
         let code_units: Vec<u16> = name
-            .chunks_exact(2)
+            .as_chunks::<2>()
+            .0
+            .iter()
             .map(|two| u16::from_le_bytes([two[0], two[1]]))
             .collect();
         found.push(String::from_utf16_lossy(&code_units));

@@ -15,6 +15,7 @@ use std::fs::File;
 use std::io::{self, Read};
 
 use anyhow::Result;
+use cias_host::hex;
 use cias_host::outcome::ErrorClass;
 use cias_host::system::Sysroot;
 use cias_site::region::RegionPayload;
@@ -95,7 +96,7 @@ pub fn verify(
             hasher.update(bytes);
             advance(bytes);
         })?;
-        ensure_checksum(&file.path, wanted, &format!("{:x}", hasher.finalize()))?;
+        ensure_checksum(&file.path, wanted, &hex::encode(hasher.finalize()))?;
     }
     for file in &manifest.installed {
         let mut crc = Crc::new();
@@ -115,7 +116,7 @@ fn manifest(root: &Sysroot, payload: &RegionPayload) -> Result<Manifest> {
     ensure_checksum(
         MANIFEST_PATH,
         &payload.manifest_sha256,
-        &format!("{:x}", Sha256::digest(&bytes)),
+        &hex::encode(Sha256::digest(&bytes)),
     )?;
 
     let mut manifest: Manifest = serde_json::from_slice(&bytes)
@@ -198,7 +199,7 @@ mod tests {
         fs::write(root.path(MANIFEST_PATH), &manifest).unwrap();
         RegionPayload {
             build_id: "0123456789abcdef".into(),
-            manifest_sha256: format!("{:x}", Sha256::digest(manifest)),
+            manifest_sha256: hex::encode(Sha256::digest(manifest)),
             site_toml: String::new(),
         }
     }

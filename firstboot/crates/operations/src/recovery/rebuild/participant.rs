@@ -454,6 +454,6 @@ mod tests {
 
         assert_eq!(restored(), [103, 104]);
         std::fs::remove_file(node.root.path(POOL_STATE)).unwrap();
-        assert!(restored().is_empty());
+        assert_eq!(restored(), [0_u32; 0]);
     }
 }

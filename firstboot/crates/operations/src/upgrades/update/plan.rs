@@ -73,9 +73,7 @@ pub(super) fn make(
 
     let mut record = UpdateRecord {
         coordinator: me.clone(),
-        stoppable_guests: earlier
-            .map(|it| it.stoppable_guests.clone())
-            .unwrap_or_default(),
+        stoppable_guests: earlier.map_or_default(|it| it.stoppable_guests.clone()),
         ..UpdateRecord::default()
     };
     let mut plan = OperationReport::default();

@@ -194,7 +194,7 @@ impl<'a> Pass<'a> {
             others,
             stage,
             has_monitors: conf.as_ref().is_some_and(CephConf::has_monitors),
-            configured_monitors: conf.map(|it| it.monitor_names()).unwrap_or_default(),
+            configured_monitors: conf.map_or_default(|it| it.monitor_names()),
             has_osds: forming::has_osds(root)?,
             is_too_old_for_keys: forming::is_too_old_for_keys(root)?,
             has_monitor_store: forming::has_monitor_store(root, &self.name)?,

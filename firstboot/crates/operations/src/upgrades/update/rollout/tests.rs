@@ -212,7 +212,7 @@ fn the_mounts_are_replaced_after_any_failure_and_without_packages_or_reboots() {
             ..FakeCluster::default()
         };
         if !cluster.replace_mounts().is_ok_and(|kept| kept.is_empty()) {
-            assert!(cluster.replace_mounts().unwrap().is_empty());
+            assert_eq!(cluster.replace_mounts().unwrap(), [""; 0]);
         }
 
         assert_eq!(cluster.remounted.take().len(), 3, "call {failing_call}");
