@@ -75,16 +75,16 @@ fn consult(node: &Node, request: &str) -> Value {
     serde_json::from_slice(&child.wait_with_output().unwrap().stdout).unwrap()
 }
 
-fn cache_findings(node: &Node, more_fields: &str) -> Vec<Value> {
+fn cache_findings(node: &Node) -> Vec<Value> {
     let request =
-        format!(r#"{{"chart": {{"pace": "patient", "tries_multicast": false{more_fields}}}}}"#);
-    about_cache_modes(&consult(node, &request)["Ok"]["findings"])
+        r#"{"chart": {"pace": "patient", "tries_multicast": false, "facts_only": false}}"#;
+    about_cache_modes(&consult(node, request)["Ok"]["findings"])
 }
 
 #[test]
 fn the_fix_changes_only_the_current_drives_of_vms_that_are_not_locked() {
     let node = node_with_mount("rw,allow_other");
-    let before = cache_findings(&node, r#", "revision": 1"#);
+    let before = cache_findings(&node);
     assert_eq!(before.len(), 2, "{before:#?}");
     assert!(before[1]["fix"].is_null(), "{before:#?}");
     let fix = format!(r#"{{"fix": {}}}"#, before[0]["fix"]);
@@ -113,22 +113,13 @@ fn the_fix_changes_only_the_current_drives_of_vms_that_are_not_locked() {
         node.read(&vm_config_path(102)),
         format!("lock: migrate\n{DEFAULT_DRIVE}")
     );
-    assert_eq!(cache_findings(&node, r#", "revision": 1"#), before[1..]);
+    assert_eq!(cache_findings(&node), before[1..]);
 }
 
 #[test]
 fn a_mount_that_allows_direct_io_needs_no_fix() {
     assert_eq!(
-        cache_findings(&node_with_mount("rw,direct_enable"), r#", "revision": 1"#),
+        cache_findings(&node_with_mount("rw,direct_enable")),
         [Value::Null; 0]
-    );
-}
-
-#[test]
-fn a_doctor_of_an_earlier_release_gets_the_finding_without_a_fix_that_it_cannot_read() {
-    let findings = cache_findings(&node_with_mount("rw"), "");
-    assert_eq!(
-        (&findings[0]["fix"], &findings[0]["cure"]),
-        (&Value::Null, &"cias doctor --fix".into())
     );
 }

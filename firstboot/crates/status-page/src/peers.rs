@@ -55,9 +55,9 @@ pub(crate) struct NodeReport {
     node: Option<Reading<NodeReading>>,
     disks: Option<Reading<DisksReading>>,
     health: Option<Reading<HealthReading>>,
-    /// The probes of [`Promise::Cluster`]. Release 0.3.0 could not read that, so in `health` they pass
-    /// for probes of the redundancy.
-    #[serde(default)]
+    /// ONLY-FOR-0.5.0: it names the probes of [`Promise::Cluster`] here, and in `health` passes them
+    /// off as probes of the redundancy.
+    #[serde(default, skip_serializing)]
     cluster_probes: BTreeSet<String>,
     survival: Option<Reading<SurvivalReading>>,
     storage: Option<Reading<Storage>>,
@@ -70,20 +70,11 @@ pub(crate) struct NodeReport {
 impl NodeReport {
     pub(crate) fn of_this_node(root: &Sysroot) -> Self {
         let events = Reading::<EventsReading>::read_last(root);
-        let mut health = Reading::<HealthReading>::read_last(root);
-        let mut cluster_probes = BTreeSet::new();
-        for result in health.iter_mut().flat_map(|it| &mut it.value.results) {
-            if result.promise == Promise::Cluster {
-                result.promise = Promise::Redundancy;
-                cluster_probes.insert(result.probe.clone());
-            }
-        }
-
         Self {
             node: Reading::read_last(root),
             disks: Reading::read_last(root),
-            health,
-            cluster_probes,
+            health: Reading::read_last(root),
+            cluster_probes: BTreeSet::new(),
             survival: Reading::read_last(root),
             storage: Reading::read_last(root),
             ceph: Reading::read_last(root),
@@ -327,7 +318,7 @@ impl PeerPoller {
         get_json(server, path, Some(&token), MAX_REPORT_BYTES).ok()
     }
 
-    /// Only for release 0.5.0, whose nodes poll without a token, and show anybody the same reports.
+    /// ONLY-FOR-0.5.0: its nodes poll without a token, and show anybody the same reports.
     pub(crate) fn is_node_without_token(&self, peer: IpAddr) -> bool {
         let nodes = PollTargets::read(&self.root).others;
         let Some(node) = nodes.into_iter().find(|node| *node == peer) else {
@@ -347,7 +338,7 @@ impl PeerPoller {
         let addresses: Vec<Ipv4Addr> = addresses.iter().copied().collect();
 
         let answered = parallel_map(&addresses, MAX_PARALLEL_REQUESTS, |address| {
-            // A node of an earlier release has no page. What a report would add is shown as unknown.
+            // Without an answer, what a report would add is shown as unknown.
             let report = self.fetch(*address, &path)?;
             self.lock().reports.add(report)
         });

@@ -38,7 +38,7 @@ pub fn concerns_shared_storage(id: &str) -> bool {
 /// Nothing stays pending for longer.
 pub const OVERDUE_AGE: Duration = Duration::from_hours(12);
 
-/// One thing that is not simply ok. Release 0.3.0 sends and stores only the first four fields.
+/// One thing that is not simply ok. A record of release 0.3.0 has only the first four fields.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Problem {

@@ -13,8 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::promises::HealthReading;
 use crate::snapshot::{
-    CephStorage, Disk, Election, Event, Finding, Freshness, GuestType, Link, NodeLoad, Setup,
-    Storage,
+    CephStorage, Disk, Election, Event, Freshness, GuestType, Link, NodeLoad, Setup, Storage,
 };
 use crate::survival::SurvivalReading;
 
@@ -136,8 +135,6 @@ pub struct ElectionReading {
     pub election: Election,
     /// The nodes that the daemon has heard since it started, and this one.
     pub nodes: Vec<HeardNode>,
-    /// When a node last came or went, or the Master changed, by [`monotonic_ms`].
-    pub changed_at_ms: i64,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -184,9 +181,9 @@ pub struct ConfiguredGuest {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct BackupsReading(pub BTreeMap<u32, u64>);
 
-/// Dates the last comparison of the nodes. Only releases up to 0.3.0 list findings here.
+/// Dates the last comparison of the nodes. Its value travels as an empty list.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct DoctorReading(pub Vec<Finding>);
+pub struct DoctorReading([(); 0]);
 
 /// The events that a node has recorded itself.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]

@@ -68,8 +68,8 @@ pub struct Health {
     /// not say so.
     #[serde(default)]
     pub is_cluster_pending: bool,
-    /// Whether some node cannot use the storage that CIAS sets up, or is not known to. The nodes of
-    /// release 0.5.0 do not say.
+    /// Whether some node cannot use the storage that CIAS sets up, or is not known to.
+    /// ONLY-FOR-0.5.0: the `Option`, because its nodes do not say.
     #[serde(default)]
     pub awaits_shared_storage: Option<bool>,
 }
@@ -253,7 +253,7 @@ pub struct Storage {
     /// Of the connected chunkservers together. Each copy of a chunk takes its own space.
     pub size_bytes: u64,
     pub free_bytes: u64,
-    /// How much more data fits, with all its copies. A Master of release 0.3.0 does not say.
+    /// How much more data fits, with all its copies.
     pub usable_bytes: Option<u64>,
     pub chunkservers: usize,
     pub chunkservers_connected: usize,

@@ -76,7 +76,6 @@ pub(crate) fn healthy_cluster(node_count: u8, guest_count: u32) -> Inputs {
         election: Some(Reading::now(ElectionReading {
             election,
             nodes: heard_nodes,
-            ..ElectionReading::default()
         })),
         cluster: Some(Reading::now(ClusterReading {
             has_quorum: true,

@@ -163,7 +163,7 @@ fn dead_node_is_one_message(rack: &Rack, index: usize, parts: &[&str]) -> Result
     super::wait_for_guest_host(rack, 101)?;
     rack.wait_on(
         1,
-        &format!("grep unreachable:{name} /etc/pve/priv/cias/health/mailed-more.json"),
+        &format!("grep unreachable:{name} /etc/pve/priv/cias/health/mailed.json"),
     )?;
 
     let mut mails = rack.mail_texts().split_off(earlier_count);

@@ -32,7 +32,7 @@ pub(crate) fn deliver(system: &System, site: &Site, outbox: &mut Outbox) -> Vec<
                 remote::call(system, &peer, "send-alerts", request, REQUEST_TIMEOUT)
             }),
         };
-        // A node of release 0.3.0 does not know the request, and so counts as one that cannot send.
+        // A node that fails to answer counts as one that cannot send.
         reply.unwrap_or_else(|error| {
             log::debug!("alerts are not taken: {error:#}");
             Deliveries::new()

@@ -18,18 +18,6 @@ use crate::probes::{Scope, backups};
 
 const MAILED_NODE_PROBLEMS: &str = "/var/lib/cias/mailed-problems.json";
 
-/// A Master of release 0.3.0 would call the problems of any other probe resolved, so those are in
-/// [`MORE_SITE_PROBLEMS`], which it does not read.
-const OLD_SITE_PROBES: [&str; 7] = [
-    "moosefs",
-    "votes",
-    "qdevice",
-    "copies",
-    "memory",
-    "gateway",
-    "site-certificates",
-];
-
 /// `/etc/pve` blocks for less than this when a node dies.
 const ACCESS_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -78,6 +66,7 @@ impl RecordFiles {
                 return Ok(parse(&text.unwrap_or_default()));
             }
             let mut mailed = parse(&pmxcfs::read_or_empty(root, MAILED_SITE_PROBLEMS)?);
+            // Releases 0.4.0 and 0.5.0 have stored some of the problems in a second file.
             mailed.extend(parse(&pmxcfs::read_or_empty(root, MORE_SITE_PROBLEMS)?));
             Ok(mailed)
         })
@@ -92,12 +81,12 @@ impl RecordFiles {
                     0o600,
                 );
             }
-            let (old, more): (MailedProblems, MailedProblems) = mailed
-                .into_iter()
-                .partition(|(_, entry)| OLD_SITE_PROBES.contains(&entry.probe.as_str()));
             liveness::refuse_false_quorum(root)?;
-            pmxcfs::write_shared(&root.path(MAILED_SITE_PROBLEMS), serde_json::to_vec(&old)?)?;
-            pmxcfs::write_shared(&root.path(MORE_SITE_PROBLEMS), serde_json::to_vec(&more)?)
+            pmxcfs::write_shared(
+                &root.path(MAILED_SITE_PROBLEMS),
+                serde_json::to_vec(&mailed)?,
+            )?;
+            pmxcfs::write_shared(&root.path(MORE_SITE_PROBLEMS), "{}")
         })
     }
 

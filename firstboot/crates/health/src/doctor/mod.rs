@@ -44,8 +44,8 @@ fn handle_request(system: &System, request: &DoctorRequest) -> Result<Value> {
         DoctorRequest::Report {
             pace,
             tries_multicast,
-            revision,
             facts_only,
+            ..
         } => {
             let root = &system.root;
             let site = installed::load(root)?;
@@ -54,9 +54,7 @@ fn handle_request(system: &System, request: &DoctorRequest) -> Result<Value> {
                 (false, false) => Extent::Probes,
                 (false, true) => Extent::ProbesAndMulticast,
             };
-            let mut report = NodeReport::examine_this_node(root, &site, *pace, extent)?;
-            wire::adapt_to_revision(&mut report.findings, *revision);
-            to_value(report)
+            to_value(NodeReport::examine_this_node(root, &site, *pace, extent)?)
         }
         DoctorRequest::Fix(fix) => {
             to_value(fix::apply(fix, system, &installed::load(&system.root)?)?)
@@ -119,15 +117,8 @@ fn examine_at_pace(root: &Sysroot, site: &Site, pace: Pace, extent: Extent) -> R
 
     for node in nodes.into_iter().filter(|node| !node.peer.in_maintenance) {
         let Ok(report) = node.report else { continue };
-        let Some(remarks) = report.remarks else {
-            let message = "it has no probes until it is upgraded";
-            diagnosis.add_one(
-                Problem::new(PromiseState::Pending, "collector", message).on(&node.peer.name),
-            );
-            continue;
-        };
-        for remark in remarks {
-            diagnosis.add_one(remark.into());
+        for remark in report.remarks {
+            diagnosis.add_one(remark);
         }
     }
     diagnosis.pending.dedup();
@@ -352,39 +343,18 @@ mod tests {
     }
 
     #[test]
-    fn doctors_and_nodes_of_the_first_release_understand_this_one() {
-        let old_report = r#"{"time":1,"pmxcfs":"quorate","online":["a"],"key":"","is_master":true,"hears_master":true,
-            "rebuilder":null,"findings":[]}"#;
-        assert_eq!(
-            serde_json::from_str::<NodeReport>(old_report)
-                .unwrap()
-                .guests,
-            None
-        );
-
-        let new_kinds = [
-            FindingKind::DiskFull,
-            FindingKind::SetAside,
-            FindingKind::Frozen,
-            FindingKind::SiteMaintenance,
-            FindingKind::RivalChunks,
-            FindingKind::Network,
-            FindingKind::Promise,
-        ];
-        let mut findings = new_kinds.map(|kind| Problem::of_node(kind, "a", ""));
-        wire::adapt_to_revision(&mut findings, 0);
-        let sent = findings.map(|finding| to_value(finding.kind).unwrap());
-        assert_eq!(
-            sent,
-            [
-                "disk",
-                "disk",
-                "no-master",
-                "no-master",
-                "chunks",
-                "slow",
-                "slow"
-            ]
-        );
+    fn a_report_is_read_and_sent_in_its_released_form() {
+        let released = serde_json::json!({
+            "revision": 3, "time": 1, "pmxcfs": "quorate", "false_quorum": null,
+            "has_cman_ended": false, "online": ["a"], "key": "", "is_master": true,
+            "hears_master": true, "rebuilder": null, "guests": {"vms": [101], "containers": []},
+            "site": {}, "pve_version": null, "findings": [], "is_setting_up": false,
+            "remarks": [{
+                "kind": "promise", "node": "a", "found": "text", "cure": null, "fix": null,
+                "problem": {"id": "copies", "state": "pending"},
+            }],
+        });
+        let report: NodeReport = serde_json::from_value(released.clone()).unwrap();
+        assert_eq!(to_value(report).unwrap(), released);
     }
 }

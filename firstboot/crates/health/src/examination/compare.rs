@@ -75,7 +75,7 @@ pub(crate) fn findings(root: &Sysroot, me: &str, nodes: &[ExaminedNode]) -> Vec<
     }
     let sites: Vec<_> = answered
         .iter()
-        .filter_map(|(node, report)| Some((node.peer.name.as_str(), report.site.as_ref()?)))
+        .map(|(node, report)| (node.peer.name.as_str(), &report.site))
         .collect();
     all.extend(site_file::findings(&sites));
     all.extend(version_finding(me, &answered));
@@ -491,12 +491,12 @@ mod tests {
                         Problem::of_node(FindingKind::Chunks, name, "").with_command("cias run")
                     }))
                     .collect(),
-                guests: None,
-                site: None,
+                guests: RunningGuests::default(),
+                site: site_file::SiteChecksums::default(),
                 pve_version: keywords
                     .split(' ')
                     .find_map(|word| Some(word.strip_prefix("pve-")?.to_owned())),
-                remarks: None,
+                remarks: Vec::new(),
                 is_setting_up: false,
             });
         let address = [10, 0, 0, name.as_bytes()[0]].into();

@@ -1,4 +1,4 @@
-//! Findings about guests that are frozen, or that run on two nodes.
+//! Findings about guests that run on two nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -15,7 +15,6 @@ use cias_status_page::problem::{FindingKind, Problem};
 use serde::{Deserialize, Serialize};
 
 use super::compare::ExaminedNode;
-use crate::probes::frozen::describe_frozen;
 
 /// How long `/etc/pve` may take to say who owns a guest.
 const PMXCFS_LOOKUP_TIMEOUT: Duration = Duration::from_millis(400);
@@ -133,16 +132,6 @@ pub(crate) fn running_twice(
     findings
 }
 
-/// The finding about frozen guests for a node of release 0.1.0, which does not report them.
-pub(crate) fn frozen_by_heartbeat(node: &str, heartbeat: &Heartbeat) -> Option<Problem> {
-    let frozen = heartbeat.frozen_guests();
-    if frozen.is_empty() {
-        return None;
-    }
-    let message = describe_frozen(&frozen, "`cias status` there shows why");
-    Some(Problem::of_node(FindingKind::Frozen, node, message))
-}
-
 #[cfg(test)]
 mod tests {
     use cias_cluster::peers::ClusterPeer;
@@ -203,32 +192,23 @@ mod tests {
     }
 
     #[test]
-    fn a_heartbeat_stands_in_for_a_node_of_the_last_release() {
+    fn a_heartbeat_stands_in_for_a_node_that_does_not_answer() {
         let tree =
             Tree::from_text("/etc/pve/nodes/a/qemu-server/102.conf = memory: 32\\nlock: migrate\n");
-        let sent = |has_life: bool| -> Heartbeat {
-            let text = format!(
-                r#"{{"guests":[101,102],"has_life":{has_life},"is_guarded":true,"memory":8192}}"#
-            );
+        let sent = |frozen: &str| -> Heartbeat {
+            let text = format!(r#"{{"guests":[101,102],"frozen":"{frozen}"}}"#);
             serde_json::from_str(&text).unwrap()
         };
-        let heartbeat = sent(true);
+        let heartbeat = sent("none");
         assert_eq!(
             RunningGuests::from_heartbeat(&tree.root(), &heartbeat).vms,
             [101].into()
         );
-        assert_eq!(frozen_by_heartbeat("b", &heartbeat), None);
 
-        let heartbeat = sent(false);
+        let heartbeat = sent("movable");
         assert_eq!(
             RunningGuests::from_heartbeat(&tree.root(), &heartbeat),
             RunningGuests::default()
-        );
-        assert!(
-            frozen_by_heartbeat("b", &heartbeat)
-                .unwrap()
-                .message
-                .starts_with("guests 101, 102 are FROZEN")
         );
     }
 }

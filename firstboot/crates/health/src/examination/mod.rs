@@ -26,8 +26,8 @@ use self::node_report::{Extent, NodeReport};
 use crate::probes::Pace;
 use crate::status::votes::missing_votes;
 
-/// The revision of the exchange between doctor and nodes. Release 0.1.0 sends none, which reads as
-/// 0. From revision 3 on, a node tracks its own checks and its quorum.
+/// ONLY-FOR-0.5.0: without this number in a request or report, it takes the sender for an older
+/// release, and changes the kinds of its findings.
 const PROTOCOL_REVISION: u32 = 3;
 
 /// What the doctor asks of a node.
@@ -40,8 +40,6 @@ pub(crate) enum DoctorRequest {
         tries_multicast: bool,
         #[serde(default)]
         revision: u32,
-        /// Releases up to 0.3.0 ignore this, and run all their checks.
-        #[serde(default)]
         facts_only: bool,
     },
     Fix(Fix),
@@ -141,7 +139,7 @@ pub(crate) fn examine(
 fn complete_report(
     system: &System,
     peer: &ClusterPeer,
-    mut report: Result<NodeReport>,
+    report: Result<NodeReport>,
 ) -> ExaminedNode {
     let root = &system.root;
     let clock_offset = match (&report, node_report::read_clock(system)) {
@@ -154,7 +152,10 @@ fn complete_report(
     let is_heard = view
         .as_ref()
         .is_some_and(|view| view.is_reachable(&peer.name));
-    let guests = guests_of(root, &peer.name, report.as_mut().ok(), view.as_ref());
+    let guests = match &report {
+        Ok(report) => report.guests.clone(),
+        Err(_) => guests_by_heartbeat(root, &peer.name, view.as_ref()),
+    };
     ExaminedNode {
         peer: peer.clone(),
         report: report.map_err(|error| format!("{error:#}")),
@@ -164,33 +165,14 @@ fn complete_report(
     }
 }
 
-/// The guests that run on a node. Its heartbeat stands in if the node does not answer or is of
-/// release 0.1.0. The report of such an old node also gets the finding about frozen guests.
-fn guests_of(
-    root: &Sysroot,
-    node: &str,
-    report: Option<&mut NodeReport>,
-    view: Option<&ElectorView>,
-) -> RunningGuests {
-    if let Some(guests) = report.as_ref().and_then(|report| report.guests.clone()) {
-        return guests;
-    }
-    let Some((_, heartbeat)) =
-        view.and_then(|view| view.heartbeats().find(|(status, _)| status.name == node))
-    else {
-        return RunningGuests::default();
-    };
-
-    if let Some(report) = report {
-        report
-            .findings
-            .extend(guests::frozen_by_heartbeat(node, heartbeat));
-    }
-    RunningGuests::from_heartbeat(root, heartbeat)
+/// The guests that run on a node that does not answer.
+fn guests_by_heartbeat(root: &Sysroot, node: &str, view: Option<&ElectorView>) -> RunningGuests {
+    view.and_then(|view| view.heartbeats().find(|(status, _)| status.name == node))
+        .map_or_default(|(_, heartbeat)| RunningGuests::from_heartbeat(root, heartbeat))
 }
 
-/// The members without a vote, as the election daemon of this node sees them. That includes nodes
-/// of release 0.1.0. A node that is off has a finding of its own.
+/// The members without a vote, as the election daemon of this node sees them. A node that is off
+/// has a finding of its own.
 fn members_without_vote(root: &Sysroot) -> Vec<Problem> {
     let Some(view) = ElectorView::read_fresh(root) else {
         return Vec::new();

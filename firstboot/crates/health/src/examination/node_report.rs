@@ -24,7 +24,7 @@ use sha2::{Digest, Sha256};
 
 use super::guests::RunningGuests;
 use super::site_file::SiteChecksums;
-use super::wire::{self, WireProblem};
+use super::wire;
 use crate::acknowledged;
 use crate::probes::quorum::PmxcfsState;
 use crate::probes::{InReport, MULTICAST_PROBE, Outcome, PROBES, Pace, Probe, ProbedNode, members};
@@ -32,18 +32,16 @@ use crate::probes::{InReport, MULTICAST_PROBE, Outcome, PROBES, Pace, Probe, Pro
 /// What a node has found out about itself.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct NodeReport {
-    /// Versions up to 0.3.0 do not report this.
+    /// ONLY-FOR-0.5.0: see [`super::PROTOCOL_REVISION`].
     #[serde(default)]
     pub(crate) revision: u32,
     /// The node's Unix time when the report was complete.
     pub(crate) time: i64,
     pub(crate) pmxcfs: PmxcfsState,
-    /// Why pmxcfs accepts no writes although it claims to have quorum. Version 0.1 does not test
-    /// that.
-    #[serde(default)]
+    /// Why pmxcfs accepts no writes although it claims to have quorum.
     pub(crate) false_quorum: Option<NotLive>,
     /// corosync has ended while pmxcfs kept running.
-    #[serde(default, rename = "has_cman_ended")]
+    #[serde(rename = "has_cman_ended")]
     pub(crate) has_corosync_ended: bool,
     /// The nodes that pmxcfs has contact with, or had when it froze.
     pub(crate) online: Vec<String>,
@@ -57,22 +55,16 @@ pub(crate) struct NodeReport {
     pub(crate) hears_master: Option<bool>,
     /// The node whose rebuild has dissolved this node's cluster.
     pub(crate) rebuilder: Option<String>,
-    /// The guests that run on the node. Version 0.1 does not report them.
-    #[serde(default)]
-    pub(crate) guests: Option<RunningGuests>,
-    /// The node's settings. Versions up to 0.2.0 do not report them.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) site: Option<SiteChecksums>,
-    /// Versions up to 0.3.0 do not report this.
+    pub(crate) guests: RunningGuests,
+    pub(crate) site: SiteChecksums,
     pub(crate) pve_version: Option<String>,
     /// What the node can tell without the others.
     #[serde(with = "wire")]
     pub(crate) findings: Vec<Problem>,
-    /// The problems that are pending or acknowledged. Versions up to 0.2.0 have no probes.
-    #[serde(default)]
-    pub(crate) remarks: Option<Vec<WireProblem>>,
+    /// The problems that are pending or acknowledged.
+    #[serde(with = "wire")]
+    pub(crate) remarks: Vec<Problem>,
     /// The node's steps are running, so that much is expected to be missing.
-    #[serde(default)]
     pub(crate) is_setting_up: bool,
 }
 
@@ -225,7 +217,7 @@ impl NodeReport {
         Ok(Self {
             revision: super::PROTOCOL_REVISION,
             findings,
-            remarks: Some(remarks.into_iter().map(WireProblem::from).collect()),
+            remarks,
             is_setting_up: node.is_setting_up,
             pve_version: Hardware::read(root).pve_version,
             online: members.unwrap_or_default().online_nodes(),
@@ -234,8 +226,8 @@ impl NodeReport {
             hears_master: members::hears_master(root),
             rebuilder: root.read_trimmed(REBUILDING_MARKER),
             time: read_clock(system)?,
-            guests: Some(guests),
-            site: Some(SiteChecksums::of(site)?),
+            guests,
+            site: SiteChecksums::of(site)?,
             pmxcfs,
             false_quorum,
             has_corosync_ended,

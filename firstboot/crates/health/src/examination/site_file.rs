@@ -20,7 +20,7 @@ const PER_SERVER_KEYS: [&str; 5] = [
 
 /// A keyed checksum of each value that all nodes should share. Default values are left out, so
 /// that a release with more keys gives the same result.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct SiteChecksums(BTreeMap<String, String>);
 
 impl SiteChecksums {

@@ -53,7 +53,7 @@ const MAX_SECONDS_AHEAD: u64 = 3600;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct GuestAccount {
-    /// All storages together, which is all that release 0.3.0 reads and writes.
+    /// All storages together, which is all that a record of release 0.3.0 has.
     #[serde(flatten)]
     total: StorageAccount,
     #[serde(default)]

@@ -1,5 +1,5 @@
-//! What only the reports of all nodes together show, and what nodes of earlier releases do not track
-//! themselves. Asking costs a login on each node, so most runs repeat the last answer.
+//! What only the reports of all nodes together show. Asking costs a login on each node, so most runs
+//! repeat the last answer.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -108,7 +108,7 @@ fn compare(root: &Sysroot, node: &ProbedNode, before: &[Problem]) -> Result<Vec<
         if explains_reported_lack_of_quorum(&problem, &nodes) {
             problem = problem.with_cause(NO_QUORUM_PROBLEM);
         }
-        // An earlier release's findings of one kind share an id.
+        // Findings of one kind about one node may share an id.
         match problems.iter_mut().find(|it| it.id == problem.id) {
             Some(first) => first.message = format!("{}; {}", first.message, problem.message),
             None => problems.push(problem),
@@ -136,7 +136,7 @@ fn explains_reported_lack_of_quorum(problem: &Problem, nodes: &[ExaminedNode]) -
     let own = nodes.iter().find(|it| it.peer.name == problem.node);
     let is_reported = own
         .and_then(|it| it.report.as_ref().ok())
-        .is_some_and(|report| report.revision >= 3 && report.pmxcfs != PmxcfsState::Quorate);
+        .is_some_and(|report| report.pmxcfs != PmxcfsState::Quorate);
     is_reported && (FindingKind::PmxcfsDown..=FindingKind::NoQuorum).contains(&problem.kind)
 }
 

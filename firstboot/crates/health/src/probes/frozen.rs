@@ -32,7 +32,7 @@ pub(super) fn check_frozen_guests(system: &System, _: &ProbedNode) -> Result<Out
     )]))
 }
 
-pub(crate) fn describe_frozen(guests: &BTreeSet<u32>, reason: &str) -> String {
+fn describe_frozen(guests: &BTreeSet<u32>, reason: &str) -> String {
     let ids: Vec<String> = guests.iter().map(u32::to_string).collect();
     let (noun, verb) = if ids.len() == 1 {
         ("guest", "is")

@@ -9,7 +9,6 @@ use cias_storage::moosefs::old_mount::LOSS_RISK;
 
 use super::{Outcome, ProbedNode};
 
-/// The finding has the kind `Mount`, because doctors of earlier releases must be able to read it.
 pub(super) fn check_version(system: &System, _: &ProbedNode) -> Result<Outcome> {
     let Some(problem) = describe_problem(&system.root)? else {
         return Ok(Some(Vec::new()));
@@ -37,6 +36,7 @@ fn describe_problem(root: &Sysroot) -> Result<Option<String>> {
             "its MooseFS {version} loses flushed writes in a power cut"
         )));
     }
+    // ONLY-FOR-0.5.0
     if version == FAULTY_VERSION {
         return Ok(Some(format!("with its MooseFS {version}, {LOSS_RISK}")));
     }

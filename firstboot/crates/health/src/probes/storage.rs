@@ -21,7 +21,6 @@ use cias_storage::recovery::hold;
 
 use super::{Outcome, ProbedNode};
 
-/// The finding has the kind `Mount`, because doctors of earlier releases must be able to read it.
 #[expect(clippy::unnecessary_wraps, reason = "the signature of every probe")]
 pub(super) fn check_packages(system: &System, _: &ProbedNode) -> Result<Outcome> {
     Ok(Some(

@@ -5,7 +5,7 @@ use cias_status_page::problem::{FindingKind, Problem};
 use cias_storage::moosefs::detect;
 use cias_storage::moosefs::key_rounds::{self, KeyObstacle};
 
-/// A site's own `MooseFS` has no key, and that of release 0.5.0 has a finding of its own.
+/// A site's own `MooseFS` has no key, and an outdated one has a finding of its own.
 pub(super) fn find_awaited_nodes(root: &Sysroot) -> Vec<Problem> {
     if !detect::can_prove_key(root).unwrap_or(false) {
         return Vec::new();

@@ -10,59 +10,11 @@ use crate::problem::{RECOVERY_PROBLEM, STALE_PROBLEM};
 use crate::promises::PromiseState;
 use crate::snapshot::{Finding, Health, Level, Node, NodeState, PromiseStatus, Setup, Sources};
 
-/// The doctor's finding about an unfinished join, whose command removes the node.
-const HALF_JOINED_KIND: &str = "half-joined";
-
-/// The kinds of the doctor's findings that may end when a node comes or goes.
-const VOLATILE_KINDS: [&str; 8] = [
-    HALF_JOINED_KIND,
-    "unreachable",
-    "no-master",
-    "no-quorum",
-    "no-vote",
-    "frozen",
-    "chunks",
-    "metadata-server",
-];
-
 pub(super) fn list(inputs: &Inputs, nodes: &[Node], results: &SiteResults) -> Vec<Finding> {
     let mut findings = results.findings();
-    let mut of_old_master = doctors_findings(inputs, nodes);
-    of_old_master.retain(|old| {
-        let is_of_site = VOLATILE_KINDS.contains(&old.kind.as_str()) && old.level == Level::Error;
-        !is_of_site || findings.iter().all(|new| new.kind != old.kind)
-    });
-
-    findings.extend(of_old_master);
     findings.extend(nodes.iter().filter_map(stopped_setup));
     findings.extend(stale_data(inputs));
     findings.sort_by_key(|finding| Reverse(finding.level));
-    findings
-}
-
-/// What a Master of release 0.3.0 or earlier has last found, unless a later change may have ended it.
-fn doctors_findings(inputs: &Inputs, nodes: &[Node]) -> Vec<Finding> {
-    let Some(doctor) = inputs
-        .reports
-        .doctor
-        .as_ref()
-        .filter(|last| last.is_fresh())
-    else {
-        return Vec::new();
-    };
-    let election = value_of(inputs.election.as_ref());
-    let is_outdated = election.is_some_and(|election| election.changed_at_ms > doctor.at_ms);
-
-    let mut findings = doctor.value.0.clone();
-    if is_outdated {
-        findings.retain(|finding| !VOLATILE_KINDS.contains(&finding.kind.as_str()));
-    }
-
-    // The doctor cannot tell a join that is under way from one that was abandoned.
-    let is_joining = |node: &Node| matches!(node.state, NodeState::Joining | NodeState::Starting);
-    if nodes.iter().any(is_joining) {
-        findings.retain(|finding| finding.kind != HALF_JOINED_KIND);
-    }
     findings
 }
 

@@ -174,7 +174,7 @@ impl<'a> SiteResults<'a> {
     }
 }
 
-/// Problems that release 0.2.0 reported keep their kinds.
+/// The kinds are documented, and so do not always follow the names of the promises.
 fn finding_kind(promise: Promise, problem: &Problem) -> String {
     let kind = match promise {
         Promise::Cluster => match problem.kind {

@@ -4,8 +4,8 @@ use super::*;
 use crate::peers::NodeReport;
 use crate::problem::FindingKind;
 use crate::promises::{HealthReading, ProbeResult, Problem, PromiseState};
-use crate::readings::{DoctorReading, READINGS_DIR, ServerProgress, monotonic_ms};
-use crate::snapshot::{Finding, Level, NodeState, Setup};
+use crate::readings::{READINGS_DIR, ServerProgress};
+use crate::snapshot::{Level, NodeState, Setup};
 use crate::testing::healthy_cluster;
 
 fn election_of(inputs: &mut Inputs) -> &mut ElectionReading {
@@ -18,17 +18,6 @@ fn kinds(snapshot: &Snapshot) -> Vec<&str> {
         .iter()
         .map(|it| it.kind.as_str())
         .collect()
-}
-
-fn doctors_finding(level: Level, kind: &str) -> Finding {
-    Finding {
-        id: None,
-        level,
-        kind: kind.to_owned(),
-        node: "node-1".to_owned(),
-        message: "from the doctor".to_owned(),
-        command: None,
-    }
 }
 
 #[test]
@@ -93,57 +82,6 @@ fn a_removed_node_is_not_listed_although_the_election_remembers_it() {
 }
 
 #[test]
-fn the_doctors_word_on_a_node_counts_until_a_node_comes_or_goes() {
-    let examined = |changed_at_ms, is_reachable| {
-        let mut inputs = healthy_cluster(3, 0);
-        let findings = [
-            doctors_finding(Level::Error, "unreachable"),
-            doctors_finding(Level::Warning, "clock"),
-        ];
-        inputs.reports.doctor = Some(Reading::now(DoctorReading(findings.into())));
-        election_of(&mut inputs).changed_at_ms = changed_at_ms;
-        election_of(&mut inputs).nodes[1].is_reachable = is_reachable;
-        inputs.into_snapshot(0)
-    };
-
-    let unchanged = examined(0, false);
-    assert_eq!(kinds(&unchanged), ["unreachable", "clock"]);
-    assert_eq!(unchanged.findings[0].message, "from the doctor");
-
-    assert_eq!(kinds(&examined(monotonic_ms() + 60_000, true)), ["clock"]);
-}
-
-#[test]
-fn the_page_does_not_advise_removing_a_server_that_is_joining_or_has_joined() {
-    let examined_during_a_join = || {
-        let mut inputs = healthy_cluster(2, 0);
-        let finding = doctors_finding(Level::Warning, "half-joined");
-        inputs.reports.doctor = Some(Reading::now(DoctorReading(vec![finding])));
-        inputs
-    };
-
-    let abandoned = examined_during_a_join();
-    assert_eq!(kinds(&abandoned.into_snapshot(0)), ["half-joined"]);
-
-    let mut under_way = examined_during_a_join();
-    under_way.arrivals = Some(Reading::now(ArrivalsReading(vec![ServerProgress {
-        name: "new".to_owned(),
-        setup: Some(Setup {
-            stage: "provision".to_owned(),
-            step: None,
-            reason: None,
-            has_failed: false,
-        }),
-        ..ServerProgress::default()
-    }])));
-    assert_eq!(under_way.into_snapshot(0).findings, []);
-
-    let mut finished = examined_during_a_join();
-    election_of(&mut finished).changed_at_ms = monotonic_ms() + 60_000;
-    assert_eq!(finished.into_snapshot(0).findings, []);
-}
-
-#[test]
 fn a_dead_node_is_the_headline_and_the_first_finding_and_leaves_no_promise_unknown() {
     for (dead, serving) in [(1, "node-0"), (0, "node-1")] {
         let name = format!("node-{dead}");
@@ -151,8 +89,6 @@ fn a_dead_node_is_the_headline_and_the_first_finding_and_leaves_no_promise_unkno
         serving.clone_into(&mut inputs.own_name);
         election_of(&mut inputs).nodes[dead].is_reachable = false;
         inputs.reports.nodes.remove(&name);
-        let of_old_master = doctors_finding(Level::Error, "unreachable");
-        inputs.reports.doctor = Some(Reading::now(DoctorReading(vec![of_old_master])));
         health_of(&mut inputs, serving).as_mut().unwrap().value.view = vec![
             Problem::of_kind(FindingKind::NoQuorum, "no-quorum", ""),
             Problem::of_kind(FindingKind::Silent, format!("unreachable:{name}"), ""),

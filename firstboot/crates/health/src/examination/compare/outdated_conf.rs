@@ -67,7 +67,6 @@ fn discarded_votes_finding(
         other.pmxcfs == PmxcfsState::Quorate
             && other.online.contains(name)
             && other.corosync_key_checksum == report.corosync_key_checksum
-            // Releases before 0.3.0 report no version on Proxmox VE 3.2.
             && (other.conf_version.is_none() || other.conf_version == report.conf_version)
     })?;
     let message = format!(

@@ -1,6 +1,6 @@
 //! The election as this node's daemon sees it. The Master also records when nodes come and go.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::Result;
@@ -10,7 +10,7 @@ use cias_election::master::state::ElectorPhase;
 use cias_host::system::Sysroot;
 use cias_site::Site;
 use cias_state::events;
-use cias_status_page::readings::{ElectionReading, HeardNode, Reading, monotonic_ms};
+use cias_status_page::readings::{ElectionReading, HeardNode, Reading};
 use cias_status_page::snapshot::{Election, Level, Witness};
 
 use super::Source;
@@ -18,9 +18,6 @@ use crate::status::votes::ElectionStatus;
 
 #[derive(Default)]
 pub(super) struct ElectionWatcher {
-    /// The Master and the reachable nodes of the last reading.
-    last_seen: Option<(Option<String>, BTreeSet<String>)>,
-    changed_at_ms: i64,
     /// Whether each node is reachable, as far as the timeline says.
     on_timeline: BTreeMap<String, bool>,
 }
@@ -38,33 +35,16 @@ impl Source for ElectionWatcher {
         let election = summarise(status, view.as_ref(), site);
         let nodes = view.as_ref().map_or_default(heard_nodes);
 
-        self.note_change(&election, &nodes);
         if election.master.is_some() {
             let is_master = view.is_some_and(|view| view.is_master);
             self.update_timeline(root, &nodes, is_master);
         }
 
-        let changed_at_ms = self.changed_at_ms;
-        Reading::now(ElectionReading {
-            election,
-            nodes,
-            changed_at_ms,
-        })
-        .publish(root)
+        Reading::now(ElectionReading { election, nodes }).publish(root)
     }
 }
 
 impl ElectionWatcher {
-    fn note_change(&mut self, election: &Election, nodes: &[HeardNode]) {
-        let reachable = nodes.iter().filter(|node| node.is_reachable);
-        let names = reachable.map(|node| node.name.clone()).collect();
-        let seen = Some((election.master.clone(), names));
-        if seen != self.last_seen {
-            self.last_seen = seen;
-            self.changed_at_ms = monotonic_ms();
-        }
-    }
-
     /// Only the Master records a change. What happens while there is none is left to the next one.
     fn update_timeline(&mut self, root: &Sysroot, nodes: &[HeardNode], is_master: bool) {
         for node in nodes {
