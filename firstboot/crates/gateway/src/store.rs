@@ -2,9 +2,9 @@
 //! adds them, and mirrored to each node's disk, from which they are restored if `/etc/pve` is lost.
 
 use anyhow::Result;
-use cias_host::files;
 use cias_host::outcome::ErrorClass;
 use cias_host::system::Sysroot;
+use cias_platform::json_file::{JsonFile, Lenient};
 use serde::{Deserialize, Serialize};
 
 use super::edit::{self, SiteHost};
@@ -14,7 +14,8 @@ use super::{certificates, load, lock, wire, working_copy};
 
 /// The name that messages give to a text that is in no file.
 pub(super) const ROUTER_TOML: &str = "router.toml";
-const REPORT_FILE: &str = "/run/cias-router/report.json";
+static REPORT_FILE: JsonFile<GatewayReport, Lenient> =
+    JsonFile::local("/run/cias-router/report.json", 0o644);
 
 /// What the gateway VM reports about itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -147,12 +148,12 @@ pub fn handover(root: &Sysroot) -> Result<Vec<u8>> {
 
 /// The gateway VM's last report to this node as the Master.
 pub fn report(root: &Sysroot) -> Option<GatewayReport> {
-    root.read_json(REPORT_FILE)
+    REPORT_FILE.read(root)
 }
 
 pub(super) fn save_report(root: &Sysroot, report: &GatewayReport) -> Result<()> {
     let _lock = lock(root, "report")?;
-    files::write_if_changed(&root.path(REPORT_FILE), serde_json::to_vec(report)?, 0o644)?;
+    REPORT_FILE.write_if_changed(root, report)?;
     Ok(())
 }
 

@@ -9,11 +9,12 @@ use anyhow::Result;
 use cias_cluster::peers;
 use cias_cluster::voting::view::ElectorView;
 use cias_guests::outlook::{list_guests, read_guest_name};
+use cias_host::clock;
 use cias_host::system::{Sysroot, System};
-use cias_host::{clock, files};
 use cias_notify::event::{Event, EventKind};
 use cias_platform::cluster::liveness;
 use cias_platform::guests::{GuestKind, local};
+use cias_platform::json_file::{JsonFile, Lenient};
 use cias_platform::pmxcfs;
 use cias_state::engine;
 use cias_status_page::promises::HealthReading;
@@ -22,15 +23,15 @@ use serde::{Deserialize, Serialize};
 
 use crate::probes::ProbedNode;
 
-const BOOT_FILE: &str = "/var/lib/cias/boot.json";
+static BOOT_FILE: JsonFile<BootRecord, Lenient> = JsonFile::local("/var/lib/cias/boot.json", 0o644);
 
 /// Holds the monotonic second until which the collector does not write [`BOOT_FILE`] again. The pause
 /// ends, because an administrator may run `cias end-services` without shutting down.
-const PAUSE_FILE: &str = "/run/cias/boot-record-pause";
+static PAUSE_FILE: JsonFile<u64, Lenient> = JsonFile::local("/run/cias/boot-record-pause", 0o644);
 const PAUSE_SECONDS: u64 = 600;
 
 /// Below `/etc/pve`: when the last power cut was reported.
-const REPORTED_FILE: &str = "priv/cias/health/power-cut";
+static REPORTED_FILE: JsonFile<u64, Lenient> = JsonFile::shared(pmxcfs::cias::REPORTED_POWER_CUT);
 
 /// The record is written this often, which is how exactly the beginning of an outage is known.
 const RECORD_SECONDS: u64 = 60;
@@ -61,16 +62,16 @@ pub(crate) struct Outage {
     running: BTreeSet<u32>,
 }
 
-fn outage_file(node: &str) -> String {
-    pmxcfs::path(&format!("nodes/{node}/cias-outage.json"))
+fn outage_file(node: &str) -> JsonFile<Outage, Lenient> {
+    JsonFile::shared_at(pmxcfs::path(&format!("nodes/{node}/cias-outage.json")))
 }
 
 /// Runs `shut_down`, and records that this boot has ended cleanly.
 pub fn during_shutdown(root: &Sysroot, shut_down: impl FnOnce() -> Result<()>) -> Result<()> {
     let result = shut_down();
     let end = clock::monotonic().as_secs() + PAUSE_SECONDS;
-    let marked = files::write(&root.path(PAUSE_FILE), end.to_string(), 0o644);
-    if let Err(error) = marked.and(files::remove(&root.path(BOOT_FILE))) {
+    let marked = PAUSE_FILE.write(root, &end);
+    if let Err(error) = marked.and(BOOT_FILE.remove(root)) {
         log::debug!("the next boot may take this shutdown for a power cut: {error:#}");
     }
     result
@@ -100,21 +101,16 @@ impl PowerCutWatcher {
         }
         let since = *self.has_quorum_since.get_or_insert(now);
 
-        let file = outage_file(&node.identity.name);
-        let text = serde_json::to_string(&outage)?;
-        if root.read_trimmed(&file).as_ref() != Some(&text) {
-            pmxcfs::write_shared(&root.path(&file), text)?;
-        }
+        outage_file(&node.identity.name).write_if_changed(root, &outage)?;
 
-        let reported_at: u64 = root.read_json(&pmxcfs::path(REPORTED_FILE)).unwrap_or(0);
+        let reported_at = REPORTED_FILE.read_or_default(root);
         if node.is_master
             && let Some(cut) = PowerCut::read(root, &node.identity.name)?
             && reported_at < cut.until
             && (cut.is_over() || now >= since + WAIT_SECONDS)
         {
             // The record comes first: if it cannot be written, each poll would send the message again.
-            let file = root.path(&pmxcfs::path(REPORTED_FILE));
-            pmxcfs::write_shared(&file, now.max(cut.until).to_string())?;
+            REPORTED_FILE.write(root, &now.max(cut.until))?;
             cias_notify::send_event(system, &node.site, cut.to_event(root, node));
         }
         Ok(())
@@ -122,7 +118,7 @@ impl PowerCutWatcher {
 
     /// Returns the outage before this boot, while that is recent.
     fn update_record(&self, root: &Sysroot, now: u64) -> Result<Option<Outage>> {
-        let pause_end: u64 = root.read_json(PAUSE_FILE).unwrap_or(0);
+        let pause_end = PAUSE_FILE.read_or_default(root);
         let is_paused = clock::monotonic().as_secs() < pause_end;
         let boot_id = engine::current_boot_id(root).filter(|_| !is_paused);
         let Some(boot_id) = boot_id else {
@@ -131,7 +127,7 @@ impl PowerCutWatcher {
         let running = GuestKind::ALL.map(|kind| local::guests_with_processes(root, kind));
         let running: BTreeSet<u32> = running.into_iter().flatten().collect();
 
-        let last = root.read_json::<BootRecord>(BOOT_FILE);
+        let last = BOOT_FILE.read(root);
         let is_current = last.as_ref().is_some_and(|it| {
             it.boot_id == boot_id
                 && it.running == running
@@ -160,7 +156,7 @@ impl PowerCutWatcher {
             outage,
         };
         if !is_current {
-            files::write(&root.path(BOOT_FILE), serde_json::to_vec(&record)?, 0o644)?;
+            BOOT_FILE.write(root, &record)?;
         }
         let running = record.running;
         Ok(record.outage.map(|it| Outage { running, ..it }))
@@ -194,7 +190,7 @@ impl PowerCut {
                 missing_nodes.push(peer.name);
                 continue;
             }
-            let Some(outage) = root.read_json::<Outage>(&outage_file(&peer.name)) else {
+            let Some(outage) = outage_file(&peer.name).read(root) else {
                 return Ok(None);
             };
             from = from.max(outage.from);

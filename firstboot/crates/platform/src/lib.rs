@@ -24,6 +24,7 @@ pub mod init;
 pub mod installer;
 pub mod interruption;
 pub mod iptables;
+pub mod json_file;
 pub mod keepalived;
 pub mod network;
 pub mod packages;

@@ -94,6 +94,7 @@ pub mod cias {
 
     pub const GATEWAY_VERSIONS_DIR: &str = "/etc/pve/priv/cias/gateway";
     pub const GATEWAY_VM_DIR: &str = "/etc/pve/priv/cias/gateway-machine";
+    pub const GATEWAY_VM_RECORD: &str = "/etc/pve/priv/cias/gateway-machine/record.json";
     /// The rules that CIAS has given to Proxmox's firewall, one on each line.
     pub const FIREWALL_RULES: &str = "/etc/pve/priv/cias/firewall-rules";
     /// The migration network that CIAS has last given to Proxmox VE.
@@ -113,6 +114,12 @@ pub mod cias {
 
     pub const FORMER_KEYS: &str = "/etc/pve/priv/cias/former-keys";
     pub const UNFINISHED_UPDATE: &str = "/etc/pve/priv/cias/update.json";
+
+    /// The guests that would once have survived the loss of their node.
+    pub const PROTECTED_GUESTS: &str = "/etc/pve/priv/cias/health/protected.json";
+
+    /// When the last power cut of the site was reported.
+    pub const REPORTED_POWER_CUT: &str = "/etc/pve/priv/cias/health/power-cut";
     pub const UNFINISHED_COMMANDS_DIR: &str = "/etc/pve/priv/cias/unfinished";
     pub const LAST_UPGRADE: &str = "/etc/pve/priv/cias/upgrade";
 

@@ -14,6 +14,7 @@ use cias_host::wait::Wait;
 use cias_host::{files, logging};
 use cias_master::keepalived;
 use cias_platform::cluster::node_files;
+use cias_platform::json_file::{JsonFile, Strict};
 use cias_platform::{command, pmxcfs};
 use cias_site::{NodeIdentity, installed};
 use cias_state::catalog::{self, InRemoval};
@@ -33,7 +34,8 @@ const MASTER_TIMEOUT: Duration = Duration::from_secs(20);
 const REBOOT_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// Holds the identity of a removed server, until it has joined again and has its settings back.
-const FORMER_IDENTITY_FILE: &str = "/var/lib/cias/former-identity.json";
+static FORMER_IDENTITY_FILE: JsonFile<FormerNode, Strict> =
+    JsonFile::local("/var/lib/cias/former-identity.json", 0o644);
 
 /// Follows the node's name in [`pause::REJOIN_MARKER`] if it has given up a cluster of its own.
 const MERGE_SUFFIX: &str = " merges";
@@ -55,18 +57,6 @@ struct FormerNode {
 }
 
 impl FormerNode {
-    fn read(root: &Sysroot) -> Result<Option<Self>> {
-        root.try_read_json(FORMER_IDENTITY_FILE)
-    }
-
-    fn write(&self, root: &Sysroot) -> Result<()> {
-        files::write(
-            &root.path(FORMER_IDENTITY_FILE),
-            serde_json::to_vec(self)?,
-            0o644,
-        )
-    }
-
     fn into_names(mut self) -> Vec<String> {
         if !self.is_of_other_cluster {
             self.earlier_names.push(self.identity.name);
@@ -79,7 +69,7 @@ impl FormerNode {
         identity: &NodeIdentity,
         is_of_other_cluster: bool,
     ) -> Result<()> {
-        let earlier_names = match Self::read(root)? {
+        let earlier_names = match FORMER_IDENTITY_FILE.read(root)? {
             Some(former) if former.is_resetting => former.earlier_names,
             Some(former) => former.into_names(),
             None => Vec::new(),
@@ -90,15 +80,15 @@ impl FormerNode {
             is_resetting: true,
             is_of_other_cluster,
         };
-        former.write(root)
+        FORMER_IDENTITY_FILE.write(root, &former)
     }
 
     fn end_reset(root: &Sysroot) -> Result<()> {
-        let Some(mut former) = Self::read(root)? else {
+        let Some(mut former) = FORMER_IDENTITY_FILE.read(root)? else {
             return Ok(());
         };
         former.is_resetting = false;
-        former.write(root)
+        FORMER_IDENTITY_FILE.write(root, &former)
     }
 }
 
@@ -230,8 +220,8 @@ fn delete_state_files(root: &Sysroot, fate: InRemoval) -> Result<()> {
 
 /// Ends the return of a server that has become a founder, which has no [`RestoreSettingsStep`].
 pub(crate) fn forget_former_identity(root: &Sysroot) -> Result<()> {
-    if root.exists(FORMER_IDENTITY_FILE) {
-        files::remove(&root.path(FORMER_IDENTITY_FILE))?;
+    if root.exists(FORMER_IDENTITY_FILE.path()) {
+        FORMER_IDENTITY_FILE.remove(root)?;
     }
     Ok(())
 }
@@ -256,7 +246,7 @@ fn move_entries(root: &Sysroot, from: &str, to: &str) -> Result<()> {
 
 /// On a removed server that returns: the text of [`INTERFACES_FILE`], and the address that it had.
 pub(crate) fn former_network(root: &Sysroot) -> Result<Option<(String, Ipv4Addr)>> {
-    let Some(former) = FormerNode::read(root)? else {
+    let Some(former) = FORMER_IDENTITY_FILE.read(root)? else {
         return Ok(None);
     };
     let text = files::read_editable(&root.path(INTERFACES_FILE))?;
@@ -282,7 +272,7 @@ impl Step for RestoreSettingsStep {
     }
 
     fn check(&self, system: &System) -> Result<StepFinding> {
-        Ok(match FormerNode::read(&system.root)? {
+        Ok(match FORMER_IDENTITY_FILE.read(&system.root)? {
             Some(former) => StepFinding::todo(format!(
                 "restore the firewall rules, options and certificate of {}",
                 former.identity.name
@@ -292,7 +282,9 @@ impl Step for RestoreSettingsStep {
     }
 
     fn apply(&self, system: &System) -> Result<Vec<String>> {
-        let names = FormerNode::read(&system.root)?.map_or_else(Vec::new, FormerNode::into_names);
+        let names = FORMER_IDENTITY_FILE
+            .read(&system.root)?
+            .map_or_else(Vec::new, FormerNode::into_names);
         for (index, name) in names.iter().enumerate() {
             let later = names[index + 1..].iter().filter(|later| *later == name);
             let later_removals = later.count().try_into()?;
@@ -300,7 +292,7 @@ impl Step for RestoreSettingsStep {
                 log::info!("{file} of the removed node {name} is restored");
             }
         }
-        files::remove(&system.root.path(FORMER_IDENTITY_FILE))?;
+        FORMER_IDENTITY_FILE.remove(&system.root)?;
         Ok(Vec::new())
     }
 }

@@ -10,13 +10,15 @@ use anyhow::Result;
 use cias_host::runner::{Command, Output, Runner, RunningCommand};
 use cias_host::system::{Sysroot, System};
 use cias_host::{clock, files};
+use cias_platform::json_file::{JsonFile, Lenient};
 use nix::libc;
 use serde::{Deserialize, Serialize};
 
 use crate::runtime::{RUN_DIR, WAITING_FOR_FILE, process_start_time};
 
 /// Only the holder of the journal's lock writes this file.
-const SLOW_STEP_FILE: &str = "/run/cias/slow-step.json";
+static SLOW_STEP_FILE: JsonFile<SlowStep, Lenient> =
+    JsonFile::local("/run/cias/slow-step.json", 0o644);
 
 /// A step that ends sooner publishes nothing.
 const PUBLISH_INTERVAL: Duration = Duration::from_secs(10);
@@ -37,7 +39,7 @@ pub struct SlowStep {
 impl SlowStep {
     /// The file of a process that was killed does not count.
     pub fn read(root: &Sysroot) -> Option<Self> {
-        let step: Self = root.read_json(SLOW_STEP_FILE)?;
+        let step = SLOW_STEP_FILE.read(root)?;
         let (pid, started) = &step.process;
         (process_start_time(*pid) == *started).then_some(step)
     }
@@ -111,8 +113,8 @@ impl<'a> StepObserver<'a> {
                 is_logged = true;
             }
         }
-        if root.exists(SLOW_STEP_FILE) {
-            let _ = files::remove(&root.path(SLOW_STEP_FILE));
+        if root.exists(SLOW_STEP_FILE.path()) {
+            let _ = SLOW_STEP_FILE.remove(root);
         }
     }
 
@@ -142,7 +144,7 @@ impl<'a> StepObserver<'a> {
 
 fn publish(root: &Sysroot, step: &SlowStep) -> Result<()> {
     files::create_dir(&root.path(RUN_DIR), 0o755)?;
-    files::write(&root.path(SLOW_STEP_FILE), serde_json::to_vec(step)?, 0o644)
+    SLOW_STEP_FILE.write(root, step)
 }
 
 /// The system call in which a thread is blocked. `None` if the thread runs, or merely sleeps.

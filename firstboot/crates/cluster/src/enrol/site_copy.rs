@@ -11,13 +11,15 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result};
 use cias_host::files;
 use cias_host::system::{Sysroot, System};
+use cias_platform::json_file::{JsonFile, Lenient};
 use cias_site::decode::{DecodedText, ENCODING_ADVICE, decode};
 use cias_site::installed;
 use cias_site::keys::REMOVED_JOIN_KEY;
 use toml_edit::{DocumentMut, Item};
 
 /// A JSON list of the files from which the key is to be removed.
-const GIVEN_FILES_RECORD: &str = "/var/lib/cias/given-site.json";
+static GIVEN_FILES_RECORD: JsonFile<Vec<PathBuf>, Lenient> =
+    JsonFile::local("/var/lib/cias/given-site.json", 0o600);
 
 /// The given site files that hold the join key.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -56,20 +58,15 @@ impl GivenSiteFiles {
     /// there are none, an earlier record is deleted.
     pub fn record(&self, root: &Sysroot) -> Result<()> {
         if self.local.is_empty() {
-            return files::remove(&root.path(GIVEN_FILES_RECORD));
+            return GIVEN_FILES_RECORD.remove(root);
         }
-        let text =
-            serde_json::to_string(&self.local).context("writing the given site files as JSON")?;
-        files::write(&root.path(GIVEN_FILES_RECORD), text, 0o600)
+        GIVEN_FILES_RECORD.write(root, &self.local)
     }
 
     /// What [`GivenSiteFiles::record`] has recorded.
     pub fn recorded(root: &Sysroot) -> Self {
-        let list = root
-            .read_trimmed(GIVEN_FILES_RECORD)
-            .and_then(|text| serde_json::from_str(&text).ok());
         Self {
-            local: list.unwrap_or_default(),
+            local: GIVEN_FILES_RECORD.read_or_default(root),
             external: Vec::new(),
         }
     }
@@ -95,7 +92,7 @@ pub(super) fn remove_key_from_recorded_files(system: &System) -> Result<()> {
             );
         }
     }
-    files::remove(&system.root.path(GIVEN_FILES_RECORD))
+    GIVEN_FILES_RECORD.remove(&system.root)
 }
 
 pub fn holds_join_key(path: &Path) -> bool {

@@ -1,11 +1,12 @@
 //! What the agent has seen of the gateway VM's last process on this node, in this boot.
 
 use anyhow::Result;
-use cias_host::files;
 use cias_host::system::Sysroot;
+use cias_platform::json_file::{JsonFile, Strict};
 use serde::{Deserialize, Serialize};
 
-const LAST_RUN_FILE: &str = "/run/cias/gateway-run.json";
+static LAST_RUN_FILE: JsonFile<LastRun, Strict> =
+    JsonFile::local("/run/cias/gateway-run.json", 0o644);
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -21,11 +22,11 @@ pub enum LastRun {
 
 impl LastRun {
     pub fn read(root: &Sysroot) -> Result<Self> {
-        Ok(root.try_read_json(LAST_RUN_FILE)?.unwrap_or_default())
+        LAST_RUN_FILE.read_or_default(root)
     }
 
     pub fn write(self, root: &Sysroot) -> Result<()> {
-        files::write_if_changed(&root.path(LAST_RUN_FILE), serde_json::to_vec(&self)?, 0o644)?;
+        LAST_RUN_FILE.write_if_changed(root, &self)?;
         Ok(())
     }
 }

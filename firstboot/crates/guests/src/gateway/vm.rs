@@ -13,6 +13,7 @@ use cias_platform::cluster::durability;
 use cias_platform::guests::config::{self, GuestConfig};
 use cias_platform::guests::settings::GuestSettings;
 use cias_platform::guests::{GuestKind, commands, host, local};
+use cias_platform::json_file::{JsonFile, Strict};
 use cias_platform::pmxcfs;
 use cias_site::gateway::{GatewayConfig, GatewayKind};
 use cias_site::{InterfaceAddress, Site};
@@ -23,6 +24,9 @@ use super::seed;
 
 /// Holds the record and the keys. Every node has them, so that any Master can continue the setup.
 pub(crate) const GATEWAY_STATE_DIR: &str = pmxcfs::cias::GATEWAY_VM_DIR;
+
+static RECORD_FILE: JsonFile<SetupRecord, Strict> =
+    JsonFile::shared(pmxcfs::cias::GATEWAY_VM_RECORD);
 
 /// Where the storage `local` has the disks of guests.
 pub(crate) const LOCAL_IMAGES_DIR: &str = "/var/lib/vz/images";
@@ -56,8 +60,7 @@ impl SetupRecord {
     /// Reads the record. An unreadable one is an error, because the VM must never be imported
     /// twice.
     pub(crate) fn read(root: &Sysroot) -> Result<Self> {
-        let file = format!("{GATEWAY_STATE_DIR}/record.json");
-        Ok(root.try_read_json(&file)?.unwrap_or_default())
+        RECORD_FILE.read_or_default(root)
     }
 
     /// Whether a VM with these MAC addresses may be the recorded one.
@@ -67,12 +70,7 @@ impl SetupRecord {
 
     /// Changes the record and syncs it to disk.
     pub fn update(root: &Sysroot, change: impl FnOnce(&mut Self)) -> Result<()> {
-        let mut record = Self::read(root)?;
-        change(&mut record);
-        pmxcfs::write_shared(
-            &root.path(&format!("{GATEWAY_STATE_DIR}/record.json")),
-            serde_json::to_vec(&record)?,
-        )?;
+        RECORD_FILE.update(root, change)?;
         durability::sync_pmxcfs(root)
     }
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::Result;
 use cias_cluster::peers;
 use cias_host::system::{Sysroot, System};
-use cias_host::{clock, files, outcome};
+use cias_host::{clock, outcome};
 use cias_notify::Event;
 use cias_notify::event::EventKind;
 use cias_platform::cluster::{ha_fencing, liveness};
@@ -18,6 +18,7 @@ use cias_platform::guests::config::GuestConfig;
 use cias_platform::guests::ha::{self, HaResource, StartAttempts};
 use cias_platform::guests::local::{self, LocalGuest};
 use cias_platform::guests::volume::VolumeRole;
+use cias_platform::json_file::{JsonFile, Strict};
 use cias_platform::{init, programs};
 use cias_state::journal;
 use cias_status_page::problem::{STORAGES_PROBLEM, WRITE_PROBLEM, storage_problem_id};
@@ -27,10 +28,12 @@ use cias_storage::ceph::health::{ACCESS_PROBE, WRITES_PROBLEM};
 
 /// The guests that CIAS has given the state `ignored`, in which ha-manager forgets their `error`.
 /// `disabled` would do so too, but could not be told from an administrator's.
-const RESTART_RECORD: &str = "/var/lib/cias/ceph-restarts.json";
+static RESTART_RECORD: JsonFile<BTreeSet<u32>, Strict> =
+    JsonFile::local("/var/lib/cias/ceph-restarts.json", 0o644);
 
 /// The guests that had failed while their storage worked, and stay as they are. An outage may span a reboot.
-const EARLIER_FAILURES: &str = "/var/lib/cias/ceph-failed-guests.json";
+static EARLIER_FAILURES: JsonFile<BTreeSet<u32>, Strict> =
+    JsonFile::local("/var/lib/cias/ceph-failed-guests.json", 0o644);
 
 /// ha-manager's last attempt may end this long after the storage's return.
 const AFTERMATH: Duration = Duration::from_mins(2);
@@ -149,7 +152,7 @@ impl HaRestarter {
         }
         self.failed_since.retain(|id, _| failed_ids.contains(id));
 
-        let mut begun = read_ids(root, RESTART_RECORD)?;
+        let mut begun = RESTART_RECORD.read_or_default(root)?;
         let mut results = Vec::new();
         for guest in others.iter().filter(|it| begun.contains(&it.id)) {
             let started = ha::replace_state(root, guest.id, &["ignored"], "started");
@@ -163,7 +166,7 @@ impl HaRestarter {
         }
 
         let resources = ha::resources(root)?;
-        let recorded: Option<BTreeSet<u32>> = root.try_read_json(EARLIER_FAILURES)?;
+        let recorded = EARLIER_FAILURES.read(root)?;
         let mut failed_earlier = BTreeSet::new();
         let mut due = Vec::new();
         for guest in &failed {
@@ -191,11 +194,11 @@ impl HaRestarter {
                 due.push(id);
             }
         }
-        write_ids(root, EARLIER_FAILURES, &failed_earlier)?;
+        EARLIER_FAILURES.write_if_changed(root, &failed_earlier)?;
 
         self.restarted_at.extend(due.iter().map(|id| (*id, now)));
         begun.extend(&due);
-        write_ids(root, RESTART_RECORD, &begun)?;
+        RESTART_RECORD.write_if_changed(root, &begun)?;
         for id in due {
             let ignored = ha::replace_state(root, id, &["started", "enabled"], "ignored");
             results.push(ignored.map(drop));
@@ -204,26 +207,17 @@ impl HaRestarter {
     }
 }
 
-fn read_ids(root: &Sysroot, file: &str) -> Result<BTreeSet<u32>> {
-    Ok(root.try_read_json(file)?.unwrap_or_default())
-}
-
-fn write_ids(root: &Sysroot, file: &str, ids: &BTreeSet<u32>) -> Result<()> {
-    files::write_if_changed(&root.path(file), serde_json::to_vec(ids)?, 0o644)?;
-    Ok(())
-}
-
 /// Forgets the restarts that have missed their deadline, once `report` has the guests that stay down.
 /// That of a `disabled` guest ends at once: release 0.4.0 set that state, but so may an administrator.
 fn abandon_overdue_restarts(
     root: &Sysroot,
     report: impl FnOnce(&[u32]) -> Result<()>,
 ) -> Result<()> {
-    let begun = read_ids(root, RESTART_RECORD)?;
+    let begun = RESTART_RECORD.read_or_default(root)?;
     if begun.is_empty() {
         return Ok(());
     }
-    let record = root.path(RESTART_RECORD);
+    let record = root.path(RESTART_RECORD.path());
     let age = std::fs::metadata(&record)?.modified()?.elapsed();
     let is_overdue = age.unwrap_or_else(|ahead| ahead.duration()) >= RESTART_DEADLINE;
 
@@ -243,7 +237,8 @@ fn abandon_overdue_restarts(
     if !down.is_empty() {
         report(&down)?;
     }
-    write_ids(root, RESTART_RECORD, &(&begun - &abandoned))
+    RESTART_RECORD.write_if_changed(root, &(&begun - &abandoned))?;
+    Ok(())
 }
 
 /// Gives a guest back to ha-manager as it is. One that has gone to another node may be running there.
@@ -437,7 +432,7 @@ mod tests {
         let before = resources(["ignored", "disabled", "ignored", "started", "ignored"]);
         let after = resources(["stopped", "disabled", "started", "started", "ignored"]);
         put(&root.path("/etc/pve/ha/resources.cfg"), &before);
-        let record = root.path(RESTART_RECORD);
+        let record = root.path(RESTART_RECORD.path());
         put(&record, "[101,102,103,104,105]");
 
         for (minutes, wanted, left, states) in [
@@ -479,7 +474,7 @@ mod tests {
         };
         update(true, "started");
         update(false, "error");
-        assert_eq!(read_ids(&root, RESTART_RECORD).unwrap(), [101].into());
+        assert_eq!(RESTART_RECORD.read_or_default(&root).unwrap(), [101].into());
 
         let disabled = "vm: 101\n\tstate disabled\n";
         put(&root.path("/etc/pve/ha/resources.cfg"), disabled);
@@ -487,7 +482,7 @@ mod tests {
         update(false, "stopped");
 
         assert!(ha::is_disabled(&root, 101).unwrap());
-        assert_eq!(read_ids(&root, RESTART_RECORD).unwrap(), [].into());
+        assert_eq!(RESTART_RECORD.read_or_default(&root).unwrap(), [].into());
     }
 
     #[test]

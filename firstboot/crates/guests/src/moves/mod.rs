@@ -20,6 +20,7 @@ use cias_host::system::Sysroot;
 use cias_platform::cluster::durability;
 use cias_platform::guests::GuestKind;
 use cias_platform::guests::config::{self, DiskSharing, GuestConfig};
+use cias_platform::json_file::{JsonFile, Strict};
 use cias_platform::pmxcfs::cias::{MOVES_DIR, TAKEN_DIR};
 use serde::{Deserialize, Serialize};
 
@@ -99,15 +100,13 @@ fn taken_marker(root: &Sysroot, node: &str, id: u32) -> PathBuf {
     root.path(&format!("{TAKEN_DIR}/{node}.{id}"))
 }
 
-fn record_file(id: u32) -> String {
-    format!("{MOVES_DIR}/{id}")
+fn record_file(id: u32) -> JsonFile<StoredRecord, Strict> {
+    JsonFile::shared_at(format!("{MOVES_DIR}/{id}"))
 }
 
 /// The last move of a guest, unless its outcome has been reported.
 pub fn find(root: &Sysroot, id: u32) -> Result<Option<MoveRecord>> {
-    Ok(root
-        .try_read_json(&record_file(id))?
-        .map(StoredRecord::into_record))
+    Ok(record_file(id).read(root)?.map(StoredRecord::into_record))
 }
 
 pub fn find_open(root: &Sysroot, id: u32) -> Result<Option<MoveRecord>> {
@@ -271,15 +270,14 @@ impl MoveRecord {
         } else {
             StoredRecord::Automatic(self.clone())
         };
-        let file = root.path(&record_file(self.planned.id));
-        cias_platform::pmxcfs::write_shared(&file, serde_json::to_vec(&stored)?)?;
+        record_file(self.planned.id).write(root, &stored)?;
         durability::sync_pmxcfs(root)
     }
 
     /// Removes this record from the journal, unless another has replaced it.
     pub fn remove(&self, root: &Sysroot) -> Result<()> {
         if find(root, self.planned.id)?.as_ref() == Some(self) {
-            files::remove(&root.path(&record_file(self.planned.id)))?;
+            record_file(self.planned.id).remove(root)?;
         }
         Ok(())
     }

@@ -16,6 +16,7 @@ use cias_platform::guests::GuestKind;
 use cias_platform::guests::config::{self, GuestConfig};
 use cias_platform::guests::settings::GuestSettings;
 use cias_platform::guests::volume::Storages;
+use cias_platform::json_file::{JsonFile, Lenient};
 use cias_platform::pmxcfs;
 use cias_platform::storage::{self, Storage};
 use cias_state::journal;
@@ -27,7 +28,8 @@ use super::archive;
 pub const REUSED_ID_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Each [`GuestIdentity::key`] whose archives have been looked through.
-const CHECKED_FILE: &str = "/var/lib/cias/checked-archives.json";
+static CHECKED_FILE: JsonFile<BTreeSet<String>, Lenient> =
+    JsonFile::local("/var/lib/cias/checked-archives.json", 0o644);
 
 const MOUNT_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -93,7 +95,7 @@ impl ReusedIdWatcher {
         guests.retain(|guest| Some(guest.config.id) != gateway);
         self.retry_at.retain(|_, time| *time > system.runner.now());
 
-        let recorded: BTreeSet<String> = root.read_json(CHECKED_FILE).unwrap_or_default();
+        let recorded = CHECKED_FILE.read_or_default(root);
         let mut checked = BTreeSet::new();
         for (name, storage) in config::read_storages(root)? {
             let content = storage.properties.get("content");
@@ -133,11 +135,7 @@ impl ReusedIdWatcher {
         }
 
         if checked != recorded {
-            files::write(
-                &root.path(CHECKED_FILE),
-                serde_json::to_vec(&checked)?,
-                0o644,
-            )?;
+            CHECKED_FILE.write(root, &checked)?;
         }
         Ok(())
     }

@@ -24,6 +24,7 @@ use cias_platform::cluster::durability;
 use cias_platform::guests::GuestKind;
 use cias_platform::guests::config::{self, GuestConfig};
 use cias_platform::guests::volume::{LOCAL_STORAGE_PATH, Volume, VolumeRole};
+use cias_platform::json_file::{JsonFile, Strict};
 use cias_platform::pmxcfs::cias::SET_ASIDE_DIR;
 use nix::fcntl::Flock;
 use serde::{Deserialize, Serialize};
@@ -57,12 +58,12 @@ pub struct SetAsideCopy {
     pub(crate) is_complete: bool,
 }
 
-fn record_file(name: &str) -> String {
-    format!("{SET_ASIDE_DIR}/{name}")
+fn record_file(name: &str) -> JsonFile<SetAsideCopy, Strict> {
+    JsonFile::shared_at(format!("{SET_ASIDE_DIR}/{name}"))
 }
 
 pub(crate) fn read(root: &Sysroot, name: &str) -> Result<Option<SetAsideCopy>> {
-    root.try_read_json(&record_file(name))
+    record_file(name).read(root)
 }
 
 /// The copies on all nodes, including those whose files the administrator has deleted.
@@ -117,7 +118,7 @@ pub(crate) fn forget_deleted(system: &System, own_name: &str) -> Result<()> {
     let root = &system.root;
     for copy in all(root)? {
         if copy.node == own_name && copy.is_complete && copy.is_deleted(system)? {
-            files::remove(&root.path(&record_file(&copy.name)))?;
+            record_file(&copy.name).remove(root)?;
         }
     }
     Ok(())
@@ -273,7 +274,7 @@ pub fn name_for_copy(root: &Sysroot, own_name: &str, id: u32) -> Result<String> 
     }
     let name_at = |time| format!("{id}-{}-{own_name}", compact_timestamp(time));
     let mut time = SystemTime::now();
-    while root.try_exists(&record_file(&name_at(time)))? {
+    while root.try_exists(record_file(&name_at(time)).path())? {
         time += Duration::from_secs(1);
     }
     Ok(name_at(time))
@@ -284,7 +285,7 @@ pub(crate) fn cancel(system: &System, name: &str) -> Result<()> {
     if let Some(copy) = read(&system.root, name)? {
         copy.rename_disks_back(system)?;
     }
-    files::remove(&system.root.path(&record_file(name)))
+    record_file(name).remove(&system.root)
 }
 
 /// Chooses the new name of each file. Changes nothing.
@@ -339,10 +340,7 @@ fn compact_timestamp(time: SystemTime) -> String {
 
 impl SetAsideCopy {
     fn write(&self, root: &Sysroot) -> Result<()> {
-        cias_platform::pmxcfs::write_shared(
-            &root.path(&record_file(&self.name)),
-            serde_json::to_vec(self)?,
-        )?;
+        record_file(&self.name).write(root, self)?;
         durability::sync_pmxcfs(root)
     }
 
@@ -506,7 +504,7 @@ impl SetAsideCopy {
             &root.path(&self.kind.config_file(&self.node, self.id)),
             files::encode_lossless(&text),
         )?;
-        files::remove(&root.path(&record_file(&self.name)))?;
+        record_file(&self.name).remove(root)?;
         durability::sync_pmxcfs(root)
     }
 }

@@ -1,6 +1,7 @@
 //! The Master `a` boots again. Files stand in for the other two nodes.
 
 use cias_cluster::peers::PEERS_FILE;
+use cias_host::files;
 use cias_host::testing::Tree;
 use cias_host::testing::cluster::{join, put};
 use cias_platform::programs::Fake;
@@ -40,7 +41,7 @@ impl TestSite {
     fn boot(&mut self, id: &str) {
         let root = self.tree.root();
         put(&root.path("/proc/sys/kernel/random/boot_id"), id);
-        files::remove(&root.path(PAUSE_FILE)).unwrap();
+        PAUSE_FILE.remove(&root).unwrap();
         self.watcher = PowerCutWatcher::new(&root);
     }
 
@@ -49,7 +50,7 @@ impl TestSite {
         let outage =
             json!({"from": from, "until": from + 600, "ran_before": [id], "running": running});
         put(
-            &self.tree.root().path(&outage_file(node)),
+            &self.tree.root().path(outage_file(node).path()),
             outage.to_string(),
         );
     }

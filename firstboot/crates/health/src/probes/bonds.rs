@@ -5,20 +5,21 @@ use std::collections::BTreeSet;
 use anyhow::Result;
 use cias_cluster::bond;
 use cias_cluster::bond::speeds::uneven_bonds;
-use cias_host::files;
 use cias_host::system::System;
+use cias_platform::json_file::{JsonFile, Lenient};
 use cias_state::nic_record::PREFER_FASTEST_MARKER;
 use cias_status_page::problem::{FindingKind, Problem};
 
 use super::{Outcome, ProbedNode, warning};
 
 /// The NICs in a bond that have ever had a link. The LAN's bond also has those without a cable.
-const CABLED_NICS_FILE: &str = "/var/lib/cias/bond-links.json";
+static CABLED_NICS_FILE: JsonFile<BTreeSet<String>, Lenient> =
+    JsonFile::local("/var/lib/cias/bond-links.json", 0o644);
 
 pub(super) fn check(system: &System, _: &ProbedNode) -> Result<Outcome> {
     let root = &system.root;
     // A damaged record is replaced by the links as they are now.
-    let cabled_before: BTreeSet<String> = root.read_json(CABLED_NICS_FILE).unwrap_or_default();
+    let cabled_before = CABLED_NICS_FILE.read_or_default(root);
     let bonds = root.read_trimmed("/sys/class/net/bonding_masters");
 
     let mut cabled = cabled_before.clone();
@@ -41,11 +42,7 @@ pub(super) fn check(system: &System, _: &ProbedNode) -> Result<Outcome> {
     }
 
     if cabled != cabled_before {
-        let saved = files::write(
-            &root.path(CABLED_NICS_FILE),
-            serde_json::to_vec(&cabled)?,
-            0o644,
-        );
+        let saved = CABLED_NICS_FILE.write(root, &cabled);
         // A full disk must not hide a dead link.
         if problems.is_empty() {
             saved?;

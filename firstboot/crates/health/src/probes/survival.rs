@@ -11,6 +11,7 @@ use cias_host::clock;
 use cias_host::system::{Sysroot, System};
 use cias_platform::cluster::liveness;
 use cias_platform::guests::config;
+use cias_platform::json_file::{JsonFile, Replaceable};
 use cias_platform::pmxcfs;
 use cias_status_page::promises::Problem;
 use cias_status_page::readings::Reading;
@@ -22,7 +23,8 @@ use crate::acknowledged;
 use crate::status::guests::survival_of;
 
 /// Below `/etc/pve`: the ids of the guests that would have restarted at some time.
-const PROTECTED_GUESTS_FILE: &str = "priv/cias/health/protected.json";
+static PROTECTED_GUESTS_FILE: JsonFile<BTreeSet<u32>, Replaceable> =
+    JsonFile::shared(pmxcfs::cias::PROTECTED_GUESTS);
 
 /// A guest that migrates takes memory on two nodes for a moment.
 const PLACEMENT_GRACE: Duration = Duration::from_secs(20);
@@ -119,19 +121,14 @@ fn record_protected(
     guests: &[GuestOutlook],
     may_add: bool,
 ) -> Result<BTreeSet<u32>> {
-    let file = pmxcfs::path(PROTECTED_GUESTS_FILE);
-    let recorded: BTreeSet<u32> = match root.try_read_json(&file) {
-        // A damaged record is replaced.
-        Err(error) if error.is::<serde_json::Error>() => BTreeSet::new(),
-        read => read?.unwrap_or_default(),
-    };
+    let recorded = PROTECTED_GUESTS_FILE.read_or_default(root)?;
     let protected: BTreeSet<u32> = guests
         .iter()
         .filter(|it| recorded.contains(&it.id) || (may_add && it.fate == Fate::Restarts))
         .map(|it| it.id)
         .collect();
     if protected != recorded && liveness::is_writable(root) {
-        pmxcfs::write_shared(&root.path(&file), serde_json::to_vec(&protected)?)?;
+        PROTECTED_GUESTS_FILE.write(root, &protected)?;
     }
     Ok(protected)
 }

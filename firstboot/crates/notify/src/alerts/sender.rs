@@ -9,6 +9,7 @@ use anyhow::Result;
 use cias_host::files;
 use cias_host::system::{Sysroot, System};
 use cias_platform::fencing;
+use cias_platform::json_file::{JsonFile, Lenient};
 use cias_site::Site;
 use cias_state::runtime::RUN_DIR;
 use serde::{Deserialize, Serialize};
@@ -16,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use super::{Alert, AlertRequest, Deliveries, Delivery, message};
 use crate::{Event, Handover, NotifyChannel, backlog, hand_over, with_timestamp};
 
-const STATE_FILE: &str = "/run/cias/alerts.json";
+static STATE_FILE: JsonFile<SenderState, Lenient> = JsonFile::local("/run/cias/alerts.json", 0o600);
 const LOCK_FILE: &str = "/run/cias/alerts.lock";
 
 /// A message waits until no further alert has come for this long, because the probes notice the
@@ -58,7 +59,8 @@ struct SentMessage {
 }
 
 pub fn has_unsent_alerts(root: &Sysroot) -> bool {
-    root.read_json::<SenderState>(STATE_FILE)
+    STATE_FILE
+        .read(root)
         .is_some_and(|state| !state.gathered.is_empty())
 }
 
@@ -110,9 +112,9 @@ fn with_state<T>(root: &Sysroot, work: impl FnOnce(&mut SenderState) -> T) -> Re
     files::create_dir(&root.path(RUN_DIR), 0o755)?;
     let _lock = files::lock_blocking(&root.path(LOCK_FILE))?;
     // A damaged state loses nothing, because the nodes offer their alerts again.
-    let mut state = root.read_json(STATE_FILE).unwrap_or_default();
+    let mut state = STATE_FILE.read_or_default(root);
     let result = work(&mut state);
-    files::write_if_changed(&root.path(STATE_FILE), serde_json::to_vec(&state)?, 0o600)?;
+    STATE_FILE.write_if_changed(root, &state)?;
     Ok(result)
 }
 

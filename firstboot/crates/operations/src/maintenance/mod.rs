@@ -10,10 +10,10 @@ use cias_guests::ha::{ha_manager, placements};
 use cias_guests::obstacles::{has_ha_rules, may_return_to};
 use cias_guests::outlook::running;
 use cias_guests::{GuestMove, MoveMethod};
-use cias_host::files;
 use cias_platform::cluster::durability;
 use cias_platform::guests::config::{self, GuestConfig};
 use cias_platform::guests::volume::Volume;
+use cias_platform::json_file::{JsonFile, Strict};
 use cias_platform::pmxcfs;
 use cias_state::update::UpdateRecord;
 use cias_storage::ceph::noout;
@@ -26,8 +26,12 @@ use crate::evacuation::{self, Evacuation, ha_placed, moving, parallel, stopped_g
 use crate::storage::node_storage;
 
 /// Lists the guests that have failed to return to the node `name` at the end of its last maintenance.
-fn failed_returns_file(name: &str) -> String {
-    format!("{}/cias-returns.json", pmxcfs::node_dir(name))
+fn failed_returns_file(name: &str) -> JsonFile<Vec<PlannedMigration>, Strict> {
+    JsonFile::shared_at(format!("{}/cias-returns.json", pmxcfs::node_dir(name)))
+}
+
+fn marker_file(name: &str) -> JsonFile<Vec<PlannedMigration>, Strict> {
+    JsonFile::shared_at(peers::maintenance_marker(name))
 }
 
 /// Marks a node as in maintenance. The marker lists where its guests go, so that they can return.
@@ -37,10 +41,8 @@ pub(crate) fn mark_in_maintenance(
     new_migrations: &[GuestMove],
     consent: StopConsent,
 ) -> Result<()> {
-    files::remove(&local_node.root.path(&failed_returns_file(name)))?;
-    let file = peers::maintenance_marker(name);
-    let mut migrations: Vec<PlannedMigration> =
-        local_node.root.try_read_json(&file)?.unwrap_or_default();
+    failed_returns_file(name).remove(local_node.root)?;
+    let mut migrations = marker_file(name).read_or_default(local_node.root)?;
     migrations.retain(|old| new_migrations.iter().all(|new| new.id != old.id));
     migrations.extend(new_migrations.iter().map(|new| PlannedMigration {
         id: new.id,
@@ -49,10 +51,7 @@ pub(crate) fn mark_in_maintenance(
         is_live_only: consent == StopConsent::LiveOnly,
     }));
 
-    pmxcfs::write_shared(
-        &local_node.root.path(&file),
-        serde_json::to_vec(&migrations)?,
-    )?;
+    marker_file(name).write(local_node.root, &migrations)?;
     durability::sync_pmxcfs(local_node.root)?;
     local_node.refresh_peers()?;
     if let Err(error) = noout::set(local_node.system, &[name]) {
@@ -62,7 +61,7 @@ pub(crate) fn mark_in_maintenance(
 }
 
 fn clear_maintenance_mark(local_node: &LocalNode, name: &str) -> Result<()> {
-    files::remove(&local_node.root.path(&peers::maintenance_marker(name)))?;
+    marker_file(name).remove(local_node.root)?;
     local_node.refresh_peers()?;
     if let Err(error) = noout::clear(local_node.system, name, false) {
         log::warn!("the Master clears noout from the OSDs of {name} once it can: {error:#}");
@@ -285,13 +284,10 @@ fn bring_all_back(
     is_dry_run: bool,
 ) -> Result<OperationReport> {
     let root = local_node.root;
-    let mut migrations: Vec<PlannedMigration> =
-        match root.try_read_json(&peers::maintenance_marker(name))? {
-            Some(of_maintenance) => of_maintenance,
-            None => root
-                .try_read_json(&failed_returns_file(name))?
-                .unwrap_or_default(),
-        };
+    let mut migrations = match marker_file(name).read(root)? {
+        Some(of_maintenance) => of_maintenance,
+        None => failed_returns_file(name).read_or_default(root)?,
+    };
     let listed = migrations.iter().map(|it| it.id).collect();
     let members = peers::all(root)?;
 
@@ -355,11 +351,10 @@ fn bring_all_back(
 
     if is_reachable && !is_dry_run {
         migrations.retain(|it| failed.contains(&it.id));
-        let path = root.path(&failed_returns_file(name));
         if migrations.is_empty() {
-            files::remove(&path)?;
+            failed_returns_file(name).remove(root)?;
         } else {
-            pmxcfs::write_shared(&path, serde_json::to_vec(&migrations)?)?;
+            failed_returns_file(name).write(root, &migrations)?;
         }
     }
     Ok(done)

@@ -13,6 +13,7 @@ use cias_host::runner::Command;
 use cias_host::system::Sysroot;
 use cias_host::{files, parallel};
 use cias_platform::cluster::durability;
+use cias_platform::json_file::{JsonFile, Strict};
 use cias_platform::pmxcfs::cias::FORMER_KEYS;
 use cias_platform::{access, fencing, pmxcfs};
 use cias_setup::provision::declared;
@@ -29,6 +30,8 @@ use super::{api_tokens, ticket_key};
 use crate::common::local_node::{Confirmation, LocalNode, confirm, refused};
 use crate::common::report::OperationReport;
 use crate::common::request::{self, NewSecrets};
+
+static ROTATION_FILE: JsonFile<NewSecrets, Strict> = JsonFile::local(ROTATION_IN_PROGRESS, 0o600);
 
 /// How many of the most recent former keys still get an answer from the Master.
 const MAX_FORMER_KEYS: usize = 8;
@@ -82,11 +85,7 @@ pub fn run(
         Some(secrets) => secrets,
         None => generate_secrets(local_node)?,
     };
-    files::write(
-        &root.path(ROTATION_IN_PROGRESS),
-        serde_json::to_vec(&secrets)?,
-        0o600,
-    )?;
+    ROTATION_FILE.write(root, &secrets)?;
     files::write(out, site_file_with_secrets(local_node, &secrets)?, 0o600)?;
 
     // The private join key belongs on install media only, never on a node.
@@ -114,7 +113,7 @@ pub fn run(
     )]);
     report.follow_ups = plan.follow_ups;
     confirm_new_tokens(root, &mut report)?;
-    files::remove(&root.path(ROTATION_IN_PROGRESS))?;
+    ROTATION_FILE.remove(root)?;
     Ok(report)
 }
 
@@ -170,7 +169,7 @@ fn unchanged_secrets(site: &Site) -> Vec<&'static str> {
 
 /// The secrets of an interrupted rotation, which some nodes may have already.
 fn read_interrupted(root: &Sysroot) -> Result<Option<NewSecrets>> {
-    match root.try_read_json(ROTATION_IN_PROGRESS) {
+    match ROTATION_FILE.read(root) {
         // The parser's message could quote a secret.
         Err(error) if error.is::<serde_json::Error>() => Err(refused(format!(
             "{ROTATION_IN_PROGRESS} is damaged: remove it to begin a new rotation"

@@ -4,15 +4,22 @@
 use std::collections::BTreeMap;
 
 use anyhow::Result;
-use cias_host::files;
 use cias_host::system::Sysroot;
 use cias_platform::cluster::durability;
+use cias_platform::json_file::{JsonFile, Strict};
 use cias_platform::pmxcfs;
 use cias_site::hooks::HookScope;
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-const HOOK_JOURNAL_FILE: &str = "/var/lib/cias/hooks.json";
+pub(super) static HOOK_JOURNAL_FILE: JsonFile<HookJournal, Strict> =
+    JsonFile::local("/var/lib/cias/hooks.json", 0o600);
+
+static CLUSTER_RUNS_FILE: JsonFile<HookRuns, Strict> =
+    JsonFile::shared(pmxcfs::cias::CLUSTER_HOOKS);
+
+fn node_runs_file(node: &str) -> JsonFile<HookRuns, Strict> {
+    JsonFile::shared_at(pmxcfs::cias::node_hooks(node))
+}
 
 /// The last run of each hook, by the hook's name.
 pub(super) type HookRuns = BTreeMap<String, HookRun>;
@@ -61,18 +68,6 @@ pub(crate) struct HookJournal {
 }
 
 impl HookJournal {
-    pub(super) fn read(root: &Sysroot) -> Result<Self> {
-        Ok(root.try_read_json(HOOK_JOURNAL_FILE)?.unwrap_or_default())
-    }
-
-    fn save(&self, root: &Sysroot) -> Result<()> {
-        files::write(
-            &root.path(HOOK_JOURNAL_FILE),
-            serde_json::to_vec(self)?,
-            0o600,
-        )
-    }
-
     pub(super) fn record(
         &mut self,
         root: &Sysroot,
@@ -85,7 +80,7 @@ impl HookJournal {
             HookScope::Cluster => &mut self.cluster,
         };
         runs.insert(name.to_owned(), run.clone());
-        self.save(root)
+        HOOK_JOURNAL_FILE.write(root, self)
     }
 
     pub(super) fn has_open_run(&self) -> bool {
@@ -101,7 +96,7 @@ impl HookJournal {
         for run in self.node.values_mut().chain(self.cluster.values_mut()) {
             run.result.get_or_insert(HookResult::Interrupted);
         }
-        self.save(root)
+        HOOK_JOURNAL_FILE.write(root, self)
     }
 
     pub(super) fn is_published(&self, root: &Sysroot, me: &str) -> Result<bool> {
@@ -111,8 +106,7 @@ impl HookJournal {
     /// Tells the other nodes about the runs on this one, `me`.
     pub(super) fn publish(&self, root: &Sysroot, me: &str) -> Result<()> {
         if !self.are_node_runs_published(root, me) {
-            let path = root.path(&pmxcfs::cias::node_hooks(me));
-            pmxcfs::write_shared(&path, serde_json::to_vec(&self.node)?)?;
+            node_runs_file(me).write(root, &self.node)?;
         }
         if self.is_published(root, me)? {
             return Ok(());
@@ -146,18 +140,18 @@ impl HookJournal {
 
 /// Forgets the runs of the cluster's hooks, which must not count as done in another cluster.
 pub(crate) fn forget_cluster_runs(root: &Sysroot) -> Result<()> {
-    let mut journal = HookJournal::read(root)?;
+    let mut journal = HOOK_JOURNAL_FILE.read_or_default(root)?;
     journal.cluster.clear();
-    journal.save(root)
+    HOOK_JOURNAL_FILE.write(root, &journal)
 }
 
 /// What `node` has published; `None` until its setup is done.
 pub(super) fn node_runs(root: &Sysroot, node: &str) -> Result<Option<HookRuns>> {
-    read_shared(root, &pmxcfs::cias::node_hooks(node))
+    read_shared(root, &node_runs_file(node))
 }
 
 pub(super) fn cluster_runs(root: &Sysroot) -> Result<HookRuns> {
-    Ok(read_shared(root, pmxcfs::cias::CLUSTER_HOOKS)?.unwrap_or_default())
+    Ok(read_shared(root, &CLUSTER_RUNS_FILE)?.unwrap_or_default())
 }
 
 /// Changes the cluster's runs under a cluster-wide lock, so that two nodes cannot both begin one.
@@ -168,18 +162,15 @@ pub(super) fn edit_cluster_runs(
     pmxcfs::with_lock(root, "cias-hooks", || {
         let mut runs = cluster_runs(root)?;
         edit(&mut runs)?;
-        pmxcfs::write_shared(
-            &root.path(pmxcfs::cias::CLUSTER_HOOKS),
-            serde_json::to_vec(&runs)?,
-        )
+        CLUSTER_RUNS_FILE.write(root, &runs)
     })?;
     durability::sync_pmxcfs(root)
 }
 
 /// Without pmxcfs every file is missing, which must not read as "has never run".
-fn read_shared<T: DeserializeOwned>(root: &Sysroot, file: &str) -> Result<Option<T>> {
+fn read_shared(root: &Sysroot, file: &JsonFile<HookRuns, Strict>) -> Result<Option<HookRuns>> {
     pmxcfs::require_mounted(root)?;
-    let value = root.try_read_json(file)?;
+    let value = file.read(root)?;
     pmxcfs::require_mounted(root)?;
     Ok(value)
 }

@@ -27,7 +27,7 @@ use cias_state::pause;
 use cias_state::role::MasterRole;
 use nix::fcntl::Flock;
 
-use self::journal::{HookJournal, HookResult, HookRun};
+use self::journal::{HOOK_JOURNAL_FILE, HookJournal, HookResult, HookRun};
 use self::schedule::{HookProgress, NodeProgress};
 
 pub(crate) use self::journal::forget_cluster_runs;
@@ -59,7 +59,7 @@ pub fn has_work(root: &Sysroot, site: &Site) -> Result<bool> {
         return Ok(false);
     }
 
-    let journal = HookJournal::read(root)?;
+    let journal = HOOK_JOURNAL_FILE.read_or_default(root)?;
     if journal.has_open_run() {
         // The run was interrupted, unless its process still has the lock.
         return Ok(files::try_lock(&root.path(HOOK_LOCK_FILE), String::new).is_ok());
@@ -165,7 +165,7 @@ impl<'a> HookSession<'a> {
         let root = &system.root;
         pause::ensure_not_paused(root)?;
         let lock = lock(root)?;
-        let mut journal = HookJournal::read(root)?;
+        let mut journal = HOOK_JOURNAL_FILE.read_or_default(root)?;
         journal.close_open_runs(root)?;
         Ok(Self {
             system,

@@ -10,20 +10,17 @@ use anyhow::Result;
 use cias_cluster::voting::view::ElectorView;
 use cias_cluster::{ledger_store, peers};
 use cias_election::founder::ledger::LedgerState;
-use cias_host::files;
 use cias_host::system::Sysroot;
 use cias_platform::cluster::{conf, liveness};
+use cias_platform::json_file::{JsonFile, Lenient};
 
 /// The addresses that [`learn`] has found since the boot.
-const LEARNT_NODES_FILE: &str = "/run/cias/admitted-nodes.json";
-
-fn learnt_addresses(root: &Sysroot) -> BTreeSet<Ipv4Addr> {
-    root.read_json(LEARNT_NODES_FILE).unwrap_or_default()
-}
+static LEARNT_NODES_FILE: JsonFile<BTreeSet<Ipv4Addr>, Lenient> =
+    JsonFile::local("/run/cias/admitted-nodes.json", 0o644);
 
 /// Does not touch `/etc/pve`, which may hang.
 pub(super) fn addresses(root: &Sysroot) -> BTreeSet<Ipv4Addr> {
-    let mut addresses = learnt_addresses(root);
+    let mut addresses = LEARNT_NODES_FILE.read_or_default(root);
     addresses.extend(peers::all_or_warn(root).iter().map(|peer| peer.address));
     addresses
 }
@@ -31,7 +28,7 @@ pub(super) fn addresses(root: &Sysroot) -> BTreeSet<Ipv4Addr> {
 /// Follows the address ledger, or the voter set while there is no quorum. An address is dropped only
 /// if the ledger says that it is not a node's.
 pub(super) fn learn(root: &Sysroot) -> Result<()> {
-    let mut addresses = learnt_addresses(root);
+    let mut addresses = LEARNT_NODES_FILE.read_or_default(root);
     if liveness::is_writable(root) {
         let configured = conf::configured_nodes(root)?;
         for entry in ledger_store::read(root)?.entries() {
@@ -48,7 +45,6 @@ pub(super) fn learn(root: &Sysroot) -> Result<()> {
         addresses.extend(voters.filter_map(|(_, status)| status.address));
     }
 
-    let text = serde_json::to_vec(&addresses)?;
-    files::write_if_changed(&root.path(LEARNT_NODES_FILE), text, 0o644)?;
+    LEARNT_NODES_FILE.write_if_changed(root, &addresses)?;
     Ok(())
 }

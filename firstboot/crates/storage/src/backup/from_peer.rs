@@ -11,6 +11,7 @@ use cias_host::runner::Command;
 use cias_host::system::{Sysroot, System};
 use cias_platform::backup_jobs::GATEWAY_ARCHIVE;
 use cias_platform::cluster::members::Members;
+use cias_platform::json_file::{JsonFile, Lenient};
 use cias_platform::pmxcfs;
 use serde::{Deserialize, Serialize};
 
@@ -19,6 +20,8 @@ use super::{CopyOutcome, LOCAL_GATEWAY_ARCHIVE, UNVERIFIED_COPY};
 use crate::definitions::config::LOCAL_BACKUP_DIR;
 
 const FETCH_TIMEOUT: Duration = Duration::from_hours(6);
+
+static ANNOUNCED_ARCHIVE: JsonFile<HeldArchive, Lenient> = JsonFile::shared(GATEWAY_ARCHIVE);
 
 /// An archive on a node's own disk.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -40,7 +43,7 @@ fn archive_path(name: &str) -> String {
 fn unannounced_archive(root: &Sysroot) -> Option<HeldArchive> {
     let names = root.list_dir(&archive_path(""));
     let name = newest_gateway_archive(&names)?;
-    let announced: Option<HeldArchive> = root.read_json(GATEWAY_ARCHIVE);
+    let announced = ANNOUNCED_ARCHIVE.read(root);
     if announced.is_some_and(|announced| announced.name.as_str() >= name) {
         return None;
     }
@@ -56,7 +59,7 @@ pub fn announce_own_archive(root: &Sysroot) -> Result<()> {
     let Some(archive) = unannounced_archive(root) else {
         return Ok(());
     };
-    pmxcfs::write_shared(&root.path(GATEWAY_ARCHIVE), serde_json::to_vec(&archive)?)
+    ANNOUNCED_ARCHIVE.write(root, &archive)
 }
 
 /// The source of this node's copy, unless `archive` is newer. Names sort by their time.
@@ -67,7 +70,7 @@ fn current_copy(root: &Sysroot, archive: &HeldArchive) -> Option<String> {
 
 /// The name of an archive that is newer than this node's copy, on a node that is online.
 pub(super) fn newer_archive(root: &Sysroot) -> Option<String> {
-    let archive = unannounced_archive(root).or_else(|| root.read_json(GATEWAY_ARCHIVE))?;
+    let archive = unannounced_archive(root).or_else(|| ANNOUNCED_ARCHIVE.read(root))?;
     if current_copy(root, &archive).is_some() {
         return None;
     }
@@ -78,7 +81,7 @@ pub(super) fn newer_archive(root: &Sysroot) -> Option<String> {
 pub(super) fn copy_newest_archive(system: &System) -> Result<CopyOutcome> {
     let root = &system.root;
     announce_own_archive(root)?;
-    let Some(archive) = root.read_json::<HeldArchive>(GATEWAY_ARCHIVE) else {
+    let Some(archive) = ANNOUNCED_ARCHIVE.read(root) else {
         return Ok(CopyOutcome::NoArchive);
     };
     if let Some(name) = current_copy(root, &archive) {

@@ -11,6 +11,7 @@ use std::time::SystemTime;
 use anyhow::{Context, Result};
 use cias_host::files;
 use cias_host::system::Sysroot;
+use cias_platform::json_file::{JsonFile, Lenient};
 use nix::errno::Errno;
 use nix::sys::signal::{Signal, kill};
 use nix::sys::statvfs::statvfs;
@@ -23,7 +24,8 @@ use crate::definitions::config::LOCAL_BACKUP_DIR;
 pub const MIN_FREE_PERCENT: u64 = 35;
 
 /// The name of the archive that was last given up, by the id of its guest.
-pub const SKIPPED_BACKUPS_FILE: &str = "/var/lib/cias/skipped-backups.json";
+pub static SKIPPED_BACKUPS_FILE: JsonFile<BTreeMap<u32, String>, Lenient> =
+    JsonFile::local("/var/lib/cias/skipped-backups.json", 0o644);
 
 const COMPRESSORS: [&str; 4] = ["gzip", "lzop", "pigz", "zstd"];
 
@@ -51,13 +53,9 @@ pub(super) fn skip_guest_if_space_is_short(root: &Sysroot, min_percent: u64) -> 
         }
         log::warn!("{name} is skipped: less than {min_percent} % of the system disk is free");
 
-        let mut skipped = read_skipped(root);
+        let mut skipped = SKIPPED_BACKUPS_FILE.read_or_default(root);
         skipped.insert(guest, name);
-        files::write(
-            &root.path(SKIPPED_BACKUPS_FILE),
-            serde_json::to_vec(&skipped)?,
-            0o644,
-        )?;
+        SKIPPED_BACKUPS_FILE.write(root, &skipped)?;
         return Ok(true);
     }
     Ok(false)
@@ -65,11 +63,7 @@ pub(super) fn skip_guest_if_space_is_short(root: &Sysroot, min_percent: u64) -> 
 
 /// The local time at which the guest's last skipped backup began, as if that were UTC.
 pub fn last_skipped_at(root: &Sysroot, guest: u32) -> Option<SystemTime> {
-    archive_names::time_as_utc(read_skipped(root).get(&guest)?)
-}
-
-fn read_skipped(root: &Sysroot) -> BTreeMap<u32, String> {
-    root.read_json(SKIPPED_BACKUPS_FILE).unwrap_or_default()
+    archive_names::time_as_utc(SKIPPED_BACKUPS_FILE.read_or_default(root).get(&guest)?)
 }
 
 /// The id in a name such as `vzdump-qemu-101-TIME.vma.dat`.

@@ -10,10 +10,11 @@ use anyhow::Result;
 use cias_cluster::peers;
 use cias_cluster::voting::view::ElectorView;
 use cias_host::system::{Sysroot, System};
-use cias_host::{clock, files, outcome};
+use cias_host::{clock, outcome};
 use cias_platform::ceph::{self, CephDaemons, OsdChange, OsdMap};
 use cias_platform::cluster::members::Members;
 use cias_platform::cluster::{durability, liveness};
+use cias_platform::json_file::{JsonFile, Strict};
 use cias_platform::pmxcfs::cias::CEPH_NOOUT_DIR;
 use cias_platform::{init, pmxcfs, programs};
 use cias_state::journal;
@@ -32,18 +33,8 @@ struct NooutRecord {
     is_set: bool,
 }
 
-impl NooutRecord {
-    fn read(root: &Sysroot, node: &str) -> Result<Option<Self>> {
-        root.try_read_json(&record_file(node))
-    }
-
-    fn save(&self, root: &Sysroot, node: &str) -> Result<()> {
-        pmxcfs::write_shared(&root.path(&record_file(node)), serde_json::to_vec(self)?)
-    }
-}
-
-fn record_file(node: &str) -> String {
-    format!("{CEPH_NOOUT_DIR}/{node}.json")
+fn record_file(node: &str) -> JsonFile<NooutRecord, Strict> {
+    JsonFile::shared_at(format!("{CEPH_NOOUT_DIR}/{node}.json"))
 }
 
 fn recorded_nodes(root: &Sysroot) -> Result<Vec<String>> {
@@ -56,11 +47,7 @@ fn recorded_nodes(root: &Sysroot) -> Result<Vec<String>> {
 pub fn flagged_osds(root: &Sysroot) -> Result<BTreeSet<String>> {
     let mut uuids = BTreeSet::new();
     for node in recorded_nodes(root)? {
-        uuids.extend(
-            NooutRecord::read(root, &node)?
-                .unwrap_or_default()
-                .osd_uuids,
-        );
+        uuids.extend(record_file(&node).read_or_default(root)?.osd_uuids);
     }
     Ok(uuids)
 }
@@ -78,7 +65,7 @@ pub fn set(system: &System, nodes: &[&str]) -> Result<()> {
     let mut unflagged = Vec::new();
     let mut records = Vec::new();
     for node in nodes {
-        let mut record = NooutRecord::read(root, node)?.unwrap_or_default();
+        let mut record = record_file(node).read_or_default(root)?;
         for osd in &map.osds {
             if daemons.host_of(osd.id) == Some(node) && !osd.has_noout() {
                 record.osd_uuids.insert(osd.uuid.clone());
@@ -86,7 +73,7 @@ pub fn set(system: &System, nodes: &[&str]) -> Result<()> {
                 unflagged.push(osd.id);
             }
         }
-        record.save(root, node)?;
+        record_file(node).write(root, &record)?;
         records.push((node, record));
     }
     durability::sync_pmxcfs(root)?;
@@ -94,7 +81,7 @@ pub fn set(system: &System, nodes: &[&str]) -> Result<()> {
     ceph::change_osds(system, OsdChange::SetNoout, &unflagged)?;
     for (node, mut record) in records {
         record.is_set = true;
-        record.save(root, node)?;
+        record_file(node).write(root, &record)?;
     }
     Ok(())
 }
@@ -102,7 +89,7 @@ pub fn set(system: &System, nodes: &[&str]) -> Result<()> {
 /// Clears our flags from the OSDs of `node`, provided that they are up again or the node `is_overdue`.
 pub fn clear(system: &System, node: &str, is_overdue: bool) -> Result<()> {
     let root = &system.root;
-    let Some(record) = NooutRecord::read(root, node)? else {
+    let Some(record) = record_file(node).read(root)? else {
         return Ok(());
     };
 
@@ -118,7 +105,7 @@ pub fn clear(system: &System, node: &str, is_overdue: bool) -> Result<()> {
             &map.ids_where(ceph::Osd::has_noout),
         )?;
     }
-    files::remove(&root.path(&record_file(node)))
+    record_file(node).remove(root)
 }
 
 /// On the Master: makes the flags follow the maintenance markers after an interrupted command, and
@@ -166,7 +153,7 @@ impl NooutKeeper {
 
     fn update_node(&mut self, system: &System, node: &str, now: Duration) -> Result<()> {
         let root = &system.root;
-        let record = NooutRecord::read(root, node)?;
+        let record = record_file(node).read(root)?;
         if root.try_exists(&peers::maintenance_marker(node))? {
             self.expected_since.remove(node);
             if record.is_none_or(|record| !record.is_set) {
@@ -191,6 +178,7 @@ mod tests {
     use cias_cluster::testing::voting::single_voter_view;
     use cias_election::master::state::ElectorPhase;
     use cias_election::master::wire::ShutdownScope;
+    use cias_host::files;
     use cias_host::testing::Tree;
     use cias_host::testing::cluster::{join, members, put};
     use cias_platform::programs::Pve9Fake;
@@ -247,7 +235,7 @@ mod tests {
                 members("a", 1, &[("a", 1), ("b", 1)]),
             );
             put(
-                &root.path(&record_file("b")),
+                &root.path(record_file("b").path()),
                 r#"{"osd_uuids":["u"],"is_set":true}"#,
             );
             put(&root.path(VOTES_FILE), "");

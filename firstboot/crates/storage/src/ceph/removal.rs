@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use anyhow::Result;
 use cias_cluster::peers;
-use cias_host::files;
 use cias_host::outcome::ErrorClass;
 use cias_host::system::System;
 use cias_host::wait::Wait;
@@ -14,12 +13,14 @@ use cias_platform::ceph::{
     self, CephConf, CephDaemons, CephStatus, CrushMap, Osd, OsdChange, OsdId, OsdMap, cephfs,
 };
 use cias_platform::cluster::liveness;
+use cias_platform::json_file::{JsonFile, Strict};
 use cias_state::journal;
 
 use super::placement::Placement;
 
 /// The UUIDs of this node's OSDs that an unfinished `cias leave` has marked out.
-const DRAIN_RECORD: &str = "/var/lib/cias/ceph-draining.json";
+static DRAIN_RECORD: JsonFile<BTreeSet<String>, Strict> =
+    JsonFile::local("/var/lib/cias/ceph-draining.json", 0o644);
 
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
 const PEERING_TIMEOUT: Duration = Duration::from_mins(1);
@@ -342,31 +343,30 @@ impl NodeRemoval {
 
     fn drain(&self, system: &System) -> Result<()> {
         let root = &system.root;
-        let mut uuids: BTreeSet<String> = root.try_read_json(DRAIN_RECORD)?.unwrap_or_default();
         let in_use = self.osds.osds.iter().filter(|osd| osd.is_in());
-        uuids.extend(in_use.map(|osd| osd.uuid.clone()));
-        files::write(&root.path(DRAIN_RECORD), serde_json::to_vec(&uuids)?, 0o644)?;
+        let uuids = in_use.map(|osd| osd.uuid.clone());
+        DRAIN_RECORD.update(root, |recorded| recorded.extend(uuids))?;
 
         self.osds.run(system)?;
-        files::remove(&root.path(DRAIN_RECORD))
+        DRAIN_RECORD.remove(root)
     }
 }
 
 /// Gives their data back to the OSDs that an interrupted `cias leave` was emptying.
 pub fn cancel_drain(system: &System) -> Result<()> {
     let root = &system.root;
-    let Some(uuids) = root.try_read_json::<BTreeSet<String>>(DRAIN_RECORD)? else {
+    let Some(uuids) = DRAIN_RECORD.read(root)? else {
         return Ok(());
     };
     let ids = OsdMap::read(system)?.ids_where(|osd| uuids.contains(&osd.uuid));
     ceph::change_osds(system, OsdChange::MarkIn, &ids)?;
-    files::remove(&root.path(DRAIN_RECORD))
+    DRAIN_RECORD.remove(root)
 }
 
 /// Cancels the drain if another node has ended this one's maintenance.
 pub fn cancel_drain_after_maintenance(system: &System) -> Result<()> {
     let root = &system.root;
-    if !root.try_exists(DRAIN_RECORD)? || !liveness::is_writable(root) {
+    if !root.try_exists(DRAIN_RECORD.path())? || !liveness::is_writable(root) {
         return Ok(());
     }
     let name = journal::read_identity(root)?.name;
@@ -454,7 +454,7 @@ mod tests {
             journal.to_string(),
         );
         put(
-            &root.path(DRAIN_RECORD),
+            &root.path(DRAIN_RECORD.path()),
             r#"["a369e727-c857-48d5-b781-99d1a99f9efc"]"#,
         );
 
@@ -470,7 +470,7 @@ mod tests {
                 .iter()
                 .any(|line| line.ends_with("osd in osd.2"));
             assert_eq!(is_cancelled, !in_maintenance);
-            assert_eq!(root.exists(DRAIN_RECORD), in_maintenance);
+            assert_eq!(root.exists(DRAIN_RECORD.path()), in_maintenance);
         }
     }
 }

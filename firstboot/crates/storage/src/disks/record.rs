@@ -6,12 +6,14 @@ use anyhow::Result;
 use cias_host::files;
 use cias_host::system::Sysroot;
 use cias_machine::data_disks::FormatRecord;
+use cias_platform::json_file::{JsonFile, Strict};
 use cias_state::runtime::RUN_DIR;
 use serde::{Deserialize, Serialize};
 
 use super::osd_disks::OsdDisk;
 
-const RECORD_FILE: &str = "/var/lib/cias/disks.json";
+static RECORD_FILE: JsonFile<DiskRecord, Strict> =
+    JsonFile::local("/var/lib/cias/disks.json", 0o644);
 const RECORD_LOCK_FILE: &str = "/run/cias/disks.lock";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -47,7 +49,7 @@ pub struct DiskRecord {
 
 impl DiskRecord {
     pub fn read(root: &Sysroot) -> Result<Self> {
-        Ok(root.try_read_json(RECORD_FILE)?.unwrap_or_default())
+        RECORD_FILE.read_or_default(root)
     }
 
     pub(crate) fn update(root: &Sysroot, change: impl FnOnce(&mut Self)) -> Result<()> {
@@ -59,7 +61,7 @@ impl DiskRecord {
         if new == old {
             return Ok(());
         }
-        files::write(&root.path(RECORD_FILE), serde_json::to_string(&new)?, 0o644)
+        RECORD_FILE.write(root, &new)
     }
 
     pub fn state(&self, mount_point: &str) -> Option<MountState> {

@@ -15,6 +15,7 @@ use anyhow::{Context, Result};
 use cias_election::master::metadata::MetadataPosition;
 use cias_host::files;
 use cias_host::system::Sysroot;
+use cias_platform::json_file::{JsonFile, Lenient};
 use serde::{Deserialize, Serialize};
 
 use super::log_file::last_change_number;
@@ -46,7 +47,8 @@ const INCOMING_CLEARED_DIR: &str = "/var/lib/mfs/incoming.cleared";
 /// Holds the [`MetadataPosition`] at which the metadata server was killed with every change in its
 /// log. The file is in `/run` because a power cut may truncate that log, and must then invalidate
 /// this file too.
-const COMPLETE_LOG_MARKER: &str = "/run/cias/metadata-complete.json";
+static COMPLETE_LOG_MARKER: JsonFile<MetadataPosition, Lenient> =
+    JsonFile::local("/run/cias/metadata-complete.json", 0o644);
 
 /// The prefix of the directories with earlier histories. The term that replaced them follows it.
 pub(super) const SET_ASIDE_PREFIX: &str = "before-reign-";
@@ -244,7 +246,7 @@ pub fn read_local_metadata(root: &Sysroot, index: &mut LogIndex) -> Result<Local
         is_final: base.name == SAVED_FILE && was_served && base.version == changes.next_version,
         changed_at: last_change_time(&logs, changes.next_version).unwrap_or_default(),
     };
-    if root.read_json(COMPLETE_LOG_MARKER) == Some(summary.position()) {
+    if COMPLETE_LOG_MARKER.read(root) == Some(summary.position()) {
         summary.is_complete = true;
     }
 
@@ -325,11 +327,7 @@ pub fn mark_log_complete(root: &Sysroot) -> Result<()> {
         history: HistoryLabel::read(root)?.term,
         version: server_version(root).unwrap_or_default(),
     };
-    files::write(
-        &root.path(COMPLETE_LOG_MARKER),
-        serde_json::to_vec(&position)?,
-        0o644,
-    )
+    COMPLETE_LOG_MARKER.write(root, &position)
 }
 
 /// The version that this node's metadata server has reached, or `None` if its current log is empty.
@@ -359,7 +357,7 @@ pub fn list_lost_changes(
     let mut logs = index.open_logs(root, ALL_LOGS, branch_point.version)?;
     logs.retain(|log| log.name.starts_with(SERVER_LOGS));
     let mut lines = MergedLog::across_gaps(&logs, branch_point.version)?.lines();
-    let probes = super::write_probe::recorded_inodes(root);
+    let probes = super::write_probe::INODES_FILE.read_or_default(root);
 
     let mut list = BufWriter::new(list);
     let mut count = 0;

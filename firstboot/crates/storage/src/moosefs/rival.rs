@@ -11,6 +11,7 @@ use std::os::unix::fs::MetadataExt;
 use anyhow::{Context, Result};
 use cias_host::files;
 use cias_host::system::Sysroot;
+use cias_platform::json_file::{JsonFile, Strict};
 use serde::{Deserialize, Serialize};
 
 use super::config_file::ConfigFile;
@@ -22,7 +23,8 @@ use super::parse::normalized_lines;
 use super::{MFS_DATA_DIR, changelog, metadata};
 
 /// While this file exists, the node's chunkserver must not run. It holds a [`ChunkQuarantine`].
-const QUARANTINE_FILE: &str = "/var/lib/cias/rival-chunks.json";
+static QUARANTINE_FILE: JsonFile<ChunkQuarantine, Strict> =
+    JsonFile::local("/var/lib/cias/rival-chunks.json", 0o644);
 
 /// For how many seconds an ordinary former Master may have accepted writes that its successor
 /// lacks.
@@ -68,28 +70,19 @@ impl ChunkQuarantine {
 
     /// This node's quarantine, if it has one.
     pub fn read(root: &Sysroot) -> Result<Option<Self>> {
-        let Some(text) = files::read_editable(&root.path(QUARANTINE_FILE))? else {
-            return Ok(None);
-        };
-        let quarantine =
-            serde_json::from_str(&text).with_context(|| format!("reading {QUARANTINE_FILE}"))?;
-        Ok(Some(quarantine))
+        QUARANTINE_FILE.read(root)
     }
 
     /// Begins the quarantine. If one is still undecided, its earlier start time is kept.
     pub fn begin(self, root: &Sysroot) -> Result<()> {
         let since = Self::read(root)?.map_or(self.since, |earlier| earlier.since.min(self.since));
-        files::write(
-            &root.path(QUARANTINE_FILE),
-            serde_json::to_vec(&Self { since, ..self })?,
-            0o644,
-        )
+        QUARANTINE_FILE.write(root, &Self { since, ..self })
     }
 
     /// Lets the chunkserver start again.
     pub fn end(root: &Sysroot) -> Result<()> {
-        files::remove(&root.path(QUARANTINE_FILE))?;
-        files::sync_parent_dir(&root.path(QUARANTINE_FILE))
+        QUARANTINE_FILE.remove(root)?;
+        files::sync_parent_dir(&root.path(QUARANTINE_FILE.path()))
     }
 
     /// The directory with the rival history's metadata. Only an administrator deletes it.
@@ -192,7 +185,7 @@ pub fn configured_disks(root: &Sysroot) -> Vec<String> {
 
 /// Whether this node's chunkserver must stay stopped.
 pub fn is_quarantined(root: &Sysroot) -> bool {
-    root.exists(QUARANTINE_FILE)
+    root.exists(QUARANTINE_FILE.path())
 }
 
 /// A warning for the administrator while the chunkserver is quarantined.

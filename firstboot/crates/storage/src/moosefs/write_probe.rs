@@ -15,6 +15,7 @@ use anyhow::{Context, Result, ensure};
 use cias_host::files;
 use cias_host::system::{Sysroot, System};
 use cias_host::wait::Wait;
+use cias_platform::json_file::{JsonFile, Lenient};
 use cias_state::journal;
 use nix::fcntl::OFlag;
 use nix::sys::statvfs::statvfs;
@@ -29,7 +30,9 @@ const PROBE_DIR: &str = "/mnt/mfs/.cias-probes";
 const PROBE_TEXT: &[u8] = b"written by cias write-probe\n";
 
 /// The inodes of [`PROBE_DIR`] and its files, by which a change log names them.
-const INODES_FILE: &str = "/var/lib/cias/probe-inodes.json";
+/// Without a readable record, the probes' changes count as a user's.
+pub(super) static INODES_FILE: JsonFile<BTreeSet<u64>, Lenient> =
+    JsonFile::local("/var/lib/cias/probe-inodes.json", 0o644);
 
 /// Held by the probe's process, so that a new collector starts none beside one that hangs.
 const PROBE_LOCK_FILE: &str = "/run/cias/write-probe.lock";
@@ -109,13 +112,8 @@ fn tidy_files(root: &Sysroot) -> Result<()> {
         }
         inodes.insert(file.ino());
     }
-    files::write_if_changed(&root.path(INODES_FILE), serde_json::to_vec(&inodes)?, 0o644)?;
+    INODES_FILE.write_if_changed(root, &inodes)?;
     Ok(())
-}
-
-/// Without a readable record, the probes' changes count as a user's.
-pub(super) fn recorded_inodes(root: &Sysroot) -> BTreeSet<u64> {
-    root.read_json(INODES_FILE).unwrap_or_default()
 }
 
 /// Whether a chunk's file on a data disk has only the one block of a probe.

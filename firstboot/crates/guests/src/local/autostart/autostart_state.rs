@@ -8,13 +8,15 @@ use cias_host::files;
 use cias_host::system::{Sysroot, System};
 use cias_platform::guests::GuestKind;
 use cias_platform::guests::local::{self, LocalGuest};
+use cias_platform::json_file::{JsonFile, Lenient};
 use cias_state::runtime;
 use serde::{Deserialize, Serialize};
 
 /// This file exists once the guests have been started. A boot removes it.
 pub(crate) const GUESTS_STARTED_MARKER: &str = "/run/cias/guests-started";
 
-const STATE_FILE: &str = "/run/cias/guests.json";
+static STATE_FILE: JsonFile<AutostartState, Lenient> =
+    JsonFile::local("/run/cias/guests.json", 0o644);
 
 /// The progress of starting guests since the boot.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -35,12 +37,12 @@ pub(crate) struct AutostartState {
 impl AutostartState {
     /// Reads the state, which is empty before the first attempt.
     pub(crate) fn read(root: &Sysroot) -> Self {
-        root.read_json(STATE_FILE).unwrap_or_default()
+        STATE_FILE.read_or_default(root)
     }
 
     fn write(&self, root: &Sysroot) -> Result<()> {
         files::create_dir(&root.path(runtime::RUN_DIR), 0o755)?;
-        files::write(&root.path(STATE_FILE), serde_json::to_string(self)?, 0o644)
+        STATE_FILE.write(root, self)
     }
 
     /// Records which of `guests` are to be started. Only the first call after a boot has an effect.

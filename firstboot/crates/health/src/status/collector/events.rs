@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 use cias_host::files;
 use cias_host::system::Sysroot;
+use cias_platform::json_file::{JsonFile, Lenient};
 use cias_site::Site;
 use cias_state::events::EVENT_SPOOL_DIR;
 use cias_status_page::readings::{EventsReading, Reading};
@@ -13,7 +14,8 @@ use cias_status_page::timeline::merge_events;
 
 use super::Source;
 
-const EVENTS_FILE: &str = "/var/lib/cias/events.json";
+static EVENTS_FILE: JsonFile<Vec<Event>, Lenient> =
+    JsonFile::local("/var/lib/cias/events.json", 0o600);
 
 /// However many events there are, the disk is written at most this often.
 const MIN_SAVE_INTERVAL: Duration = Duration::from_mins(1);
@@ -73,7 +75,7 @@ impl EventLog {
 
     /// The saved events, and those that the collector before this one has only published.
     fn read_earlier_events(&mut self, root: &Sysroot) -> Vec<Event> {
-        let saved: Vec<Event> = root.read_json(EVENTS_FILE).unwrap_or_default();
+        let saved = EVENTS_FILE.read_or_default(root);
         let mut events = saved.clone();
         if let Some(published) = Reading::<EventsReading>::read_last(root) {
             merge_events(&mut events, published.value.0);
@@ -87,17 +89,14 @@ impl EventLog {
         let is_too_soon = self
             .saved_at
             .is_some_and(|at| at.elapsed() < MIN_SAVE_INTERVAL);
-        if !self.has_unsaved_events || is_too_soon {
-            return Ok(());
+        if self.has_unsaved_events
+            && !is_too_soon
+            && let Some(events) = &self.events
+        {
+            self.saved_at = Some(Instant::now());
+            EVENTS_FILE.write(root, events)?;
+            self.has_unsaved_events = false;
         }
-
-        self.saved_at = Some(Instant::now());
-        files::write(
-            &root.path(EVENTS_FILE),
-            serde_json::to_vec(&self.events)?,
-            0o600,
-        )?;
-        self.has_unsaved_events = false;
         Ok(())
     }
 }
@@ -115,10 +114,7 @@ mod tests {
         let tree = Tree::from_text(&format!("{EVENT_SPOOL_DIR}/\n/var/lib/cias/\n"));
         let (root, site) = (tree.root(), example_site());
         let mut log = EventLog::default();
-        let saved_count = || {
-            root.read_json::<Vec<Event>>(EVENTS_FILE)
-                .map(|saved| saved.len())
-        };
+        let saved_count = || EVENTS_FILE.read(&root).map(|saved| saved.len());
         let mut add_event = |level| {
             record(&root, &new_event(level, "something".to_owned()));
             log.collect(&root, &site).unwrap();

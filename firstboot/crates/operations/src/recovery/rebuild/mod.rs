@@ -16,6 +16,7 @@ use cias_cluster::voting::view::ElectorView;
 use cias_host::{files, outcome, parallel};
 use cias_notify::event;
 use cias_platform::cluster::{self, durability, ha_fencing, pvecm, votes};
+use cias_platform::json_file::{JsonFile, Strict};
 use cias_platform::pmxcfs;
 use cias_state::unfinished::REBUILD_JOURNAL;
 use serde::{Deserialize, Serialize};
@@ -29,6 +30,8 @@ use crate::departures::{remove, stranded};
 use crate::storage::user_storage;
 
 const MAX_PARALLEL_REQUESTS: usize = 16;
+
+static JOURNAL_FILE: JsonFile<RebuildJournal, Strict> = JsonFile::local(REBUILD_JOURNAL, 0o600);
 
 /// How far the rebuild has come, so that an interrupted one can continue.
 #[derive(Default, Serialize, Deserialize)]
@@ -48,14 +51,6 @@ struct RebuildJournal {
 }
 
 impl RebuildJournal {
-    fn write(&self, local_node: &LocalNode) -> Result<()> {
-        files::write(
-            &local_node.root.path(REBUILD_JOURNAL),
-            serde_json::to_vec(self)?,
-            0o600,
-        )
-    }
-
     fn not_yet_joined(&self, founder: &str) -> Vec<ClusterPeer> {
         self.members
             .iter()
@@ -109,7 +104,7 @@ pub fn run(
     let root = local_node.root;
     let me = &local_node.identity.name;
     let _lock = local_node.lock_operations()?;
-    let mut journal = match root.try_read_json(REBUILD_JOURNAL)? {
+    let mut journal = match JOURNAL_FILE.read(root)? {
         Some(journal) => journal,
         None => RebuildJournal {
             members: peers::all(root)?,
@@ -175,7 +170,7 @@ pub fn run(
     if journal.creation_warnings.is_none() {
         disarm_members(local_node, &journal.members, is_untouched)?;
     }
-    journal.write(local_node)?;
+    JOURNAL_FILE.write(root, &journal)?;
     let done = execute(local_node, &mut journal)
         .context("the rebuild is not complete, and `cias rebuild` here goes on")?;
 
@@ -189,7 +184,7 @@ pub fn run(
         &remedy,
         &done.lines(),
     );
-    files::remove(&root.path(REBUILD_JOURNAL))?;
+    JOURNAL_FILE.remove(root)?;
     Ok(done)
 }
 
@@ -220,7 +215,7 @@ fn execute(local_node: &LocalNode, journal: &mut RebuildJournal) -> Result<Opera
 
     if journal.creation_warnings.is_none() {
         journal.creation_warnings = Some(recreate_cluster(local_node, journal)?);
-        journal.write(local_node)?;
+        JOURNAL_FILE.write(local_node.root, journal)?;
     }
 
     for peer in journal.not_yet_joined(&founder.name) {
@@ -228,7 +223,7 @@ fn execute(local_node: &LocalNode, journal: &mut RebuildJournal) -> Result<Opera
         regain_quorum(local_node)?;
         local_node.request(&peer, request::JoinRebuiltCluster(founder.clone()))?;
         journal.joined.insert(peer.name);
-        journal.write(local_node)?;
+        JOURNAL_FILE.write(local_node.root, journal)?;
     }
     if !journal.lost_nodes.is_empty() {
         regain_quorum(local_node)?;

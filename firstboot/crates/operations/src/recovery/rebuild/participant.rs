@@ -21,6 +21,7 @@ use cias_platform::cluster::members::{Members, is_cluster_configured};
 use cias_platform::cluster::snapshot::PmxcfsSnapshot;
 use cias_platform::cluster::{self, durability, ha_fencing, pvecm, stack};
 use cias_platform::guests::{GuestKind, datasets, host, local, lvm};
+use cias_platform::json_file::{JsonFile, Strict};
 use cias_platform::{pmxcfs, zfs};
 use cias_state::pause::{self, REBUILDING_MARKER};
 use cias_storage::moosefs::detect;
@@ -31,7 +32,8 @@ use crate::common::report::OperationReport;
 use crate::common::request::{GuestFiles, NodeHoldings};
 
 /// This node's holdings at the moment when a rebuild dissolved its cluster.
-const SAVED_HOLDINGS: &str = "/var/lib/cias/rebuild-holdings.json";
+static SAVED_HOLDINGS: JsonFile<NodeHoldings, Strict> =
+    JsonFile::local("/var/lib/cias/rebuild-holdings.json", 0o600);
 
 /// How long a join may take to show. Each poll includes a probe, which may hang for half a minute.
 const JOIN_VISIBLE_TIMEOUT: Duration = Duration::from_mins(4);
@@ -50,7 +52,7 @@ fn read_holdings(local_node: &LocalNode) -> Result<NodeHoldings> {
     let rebuilder = pause::rebuilder(root)?;
     let running = running_guests(root);
     if rebuilder.is_some()
-        && let Some(saved) = root.try_read_json(SAVED_HOLDINGS)?
+        && let Some(saved) = SAVED_HOLDINGS.read(root)?
     {
         return Ok(NodeHoldings {
             running_guests: running,
@@ -130,7 +132,7 @@ pub(super) fn own_links(local_node: &LocalNode) -> Result<pvecm::LinkAddresses> 
 fn moved_links(local_node: &LocalNode) -> Result<pvecm::LinkAddresses> {
     let (root, me) = (local_node.root, &local_node.identity);
     if pause::rebuilder(root)?.is_some()
-        && let Some(saved) = root.try_read_json::<NodeHoldings>(SAVED_HOLDINGS)?
+        && let Some(saved) = SAVED_HOLDINGS.read(root)?
     {
         return Ok(saved.moved_links);
     }
@@ -204,11 +206,7 @@ fn running_guests(root: &Sysroot) -> BTreeSet<u32> {
 pub(crate) fn dissolve(local_node: &LocalNode, founder: &str) -> Result<()> {
     // The new cluster is made from these holdings, even if another node has to start the rebuild
     // over.
-    files::write_if_changed(
-        &local_node.root.path(SAVED_HOLDINGS),
-        serde_json::to_vec(&read_holdings(local_node)?)?,
-        0o600,
-    )?;
+    SAVED_HOLDINGS.write_if_changed(local_node.root, &read_holdings(local_node)?)?;
     files::write(&local_node.root.path(REBUILDING_MARKER), founder, 0o644)?;
     database::replace_database(local_node.system, "rebuild", None)?;
     Ok(())
@@ -270,7 +268,7 @@ pub(crate) fn resume(
     shown_restores: Option<&BTreeSet<u32>>,
 ) -> Result<OperationReport> {
     files::remove(&local_node.root.path(REBUILDING_MARKER))?;
-    files::remove(&local_node.root.path(SAVED_HOLDINGS))?;
+    SAVED_HOLDINGS.remove(local_node.root)?;
     local_node.wait_for("a quorum", SETTLE_TIMEOUT, || {
         local_node.refresh_peers().ok()
     })?;
@@ -338,7 +336,7 @@ mod tests {
     #[test]
     fn a_node_that_cannot_read_what_it_has_keeps_its_holdings_and_its_database() {
         for (entry, unreadable) in [
-            (format!("{REBUILDING_MARKER} = a"), SAVED_HOLDINGS),
+            (format!("{REBUILDING_MARKER} = a"), SAVED_HOLDINGS.path()),
             (format!("{REBUILDING_MARKER}/"), REBUILDING_MARKER),
             ("/var/lib/vz/images/101 -> 101".to_owned(), "images/101"),
         ] {
@@ -350,7 +348,10 @@ mod tests {
             let obstacle = holdings(&node).obstacle.unwrap();
             assert!(obstacle.contains(unreadable), "{obstacle}");
             dissolve(&node, "a").unwrap_err();
-            assert_eq!(node.root.read_trimmed(SAVED_HOLDINGS).unwrap(), "damaged");
+            assert_eq!(
+                node.root.read_trimmed(SAVED_HOLDINGS.path()).unwrap(),
+                "damaged"
+            );
         }
     }
 
@@ -401,7 +402,7 @@ mod tests {
         assert_eq!(own_links(&node).unwrap(), moved);
 
         let saved = serde_json::to_string(&read_holdings(&node).unwrap()).unwrap();
-        put(&node.root.path(SAVED_HOLDINGS), saved);
+        put(&node.root.path(SAVED_HOLDINGS.path()), saved);
         put(&node.root.path(REBUILDING_MARKER), "a");
         std::fs::remove_file(&conf).unwrap();
         assert_eq!(own_links(&node).unwrap(), moved);

@@ -22,6 +22,7 @@ use cias_host::{files, parallel};
 use cias_platform::cluster::durability;
 use cias_platform::cluster::snapshot::PmxcfsSnapshot;
 use cias_platform::guests::config;
+use cias_platform::json_file::{JsonFile, Strict};
 use cias_platform::pmxcfs;
 use cias_site::installed::SITE_FILE;
 use cias_state::journal;
@@ -77,6 +78,8 @@ impl RecoveryPhase {
     ];
 }
 
+static JOURNAL_FILE: JsonFile<RecoveryJournal, Strict> = JsonFile::local(RECOVERY_JOURNAL, 0o600);
+
 #[derive(Serialize, Deserialize)]
 struct RecoveryJournal {
     plan: RecoveryPlan,
@@ -103,25 +106,24 @@ pub fn run(
     let _lock = local_node.lock_operations()?;
     let members = local_node.refresh_peers()?;
 
-    let mut journal =
-        if let Some(journal) = root.try_read_json::<RecoveryJournal>(RECOVERY_JOURNAL)? {
-            log::info!("a recovery was cut short, and goes on with the bundles that it has chosen");
-            if !confirm(confirmation, &journal.plan.report.text, word)? {
-                return Ok(journal.plan.report);
-            }
-            journal
-        } else {
-            let (mut plan, bundle) = plan::make(local_node, &members, options)?;
-            if !confirm(confirmation, &plan.report.text, word)? {
-                return Ok(plan.report);
-            }
-            storage::stage_metadata(local_node.system, &Bundle::parse(&bundle)?)?;
-            save_for_reference(local_node, &mut plan)?;
-            RecoveryJournal {
-                plan,
-                phase: RecoveryPhase::PrepareNodes,
-            }
-        };
+    let mut journal = if let Some(journal) = JOURNAL_FILE.read(root)? {
+        log::info!("a recovery was cut short, and goes on with the bundles that it has chosen");
+        if !confirm(confirmation, &journal.plan.report.text, word)? {
+            return Ok(journal.plan.report);
+        }
+        journal
+    } else {
+        let (mut plan, bundle) = plan::make(local_node, &members, options)?;
+        if !confirm(confirmation, &plan.report.text, word)? {
+            return Ok(plan.report);
+        }
+        storage::stage_metadata(local_node.system, &Bundle::parse(&bundle)?)?;
+        save_for_reference(local_node, &mut plan)?;
+        RecoveryJournal {
+            plan,
+            phase: RecoveryPhase::PrepareNodes,
+        }
+    };
 
     let first_phase = journal.phase;
     for phase in RecoveryPhase::ALL {
@@ -129,18 +131,14 @@ pub fn run(
             continue;
         }
         journal.phase = phase;
-        files::write(
-            &root.path(RECOVERY_JOURNAL),
-            serde_json::to_vec(&journal)?,
-            0o600,
-        )?;
+        JOURNAL_FILE.write(root, &journal)?;
 
         // --force accepts only what the last run has stopped at.
         let done = execute(local_node, &journal, options.force && phase == first_phase)
             .context("the recovery is not complete, and `cias recover` here goes on")?;
         journal.plan.report.text.append(done);
     }
-    files::remove(&root.path(RECOVERY_JOURNAL))?;
+    JOURNAL_FILE.remove(root)?;
 
     let mut report = journal.plan.report;
     report.text.follow_ups.push(

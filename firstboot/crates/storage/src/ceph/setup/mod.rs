@@ -15,10 +15,11 @@ use std::time::Duration;
 
 use anyhow::Result;
 use cias_cluster::{nodes, peers, site_file};
+use cias_host::clock;
 use cias_host::system::{Sysroot, System};
-use cias_host::{clock, files};
 use cias_platform::ceph::forming;
 use cias_platform::cluster::liveness;
+use cias_platform::json_file::{JsonFile, Strict};
 use cias_platform::pmxcfs::cias::PENDING_REMOVALS;
 use cias_platform::{init, programs};
 use cias_site::Site;
@@ -32,7 +33,8 @@ use crate::disks::osd_disks::OsdDiskState;
 use crate::disks::record::DiskRecord;
 
 /// Holds a [`SetupProgress`] while this node has work left.
-const PROGRESS_FILE: &str = "/run/cias/ceph-setup.json";
+static PROGRESS_FILE: JsonFile<SetupProgress, Strict> =
+    JsonFile::local("/run/cias/ceph-setup.json", 0o644);
 
 pub const BUSY_INTERVAL: Duration = Duration::from_secs(2);
 const IDLE_INTERVAL: Duration = Duration::from_secs(15);
@@ -51,7 +53,7 @@ pub struct SetupProgress {
 impl SetupProgress {
     /// `None` once the pool exists, and this node has its daemons.
     pub fn read(root: &Sysroot) -> Result<Option<Self>> {
-        if let Some(progress) = root.try_read_json(PROGRESS_FILE)? {
+        if let Some(progress) = PROGRESS_FILE.read(root)? {
             return Ok(Some(progress));
         }
 
@@ -107,7 +109,7 @@ impl CephSetup {
             self.next_pass = clock::monotonic() + pause.min(MAX_RETRY_DELAY);
             match missing {
                 Some(message) => self.publish(root, &message)?,
-                None => files::remove(&root.path(PROGRESS_FILE))?,
+                None => PROGRESS_FILE.remove(root)?,
             }
         }
         Ok(())
@@ -144,11 +146,7 @@ impl CephSetup {
             message: message.to_owned(),
             keeps_failing: self.failures > TOLERATED_FAILURES,
         };
-        if files::write_if_changed(
-            &root.path(PROGRESS_FILE),
-            serde_json::to_vec(&progress)?,
-            0o644,
-        )? {
+        if PROGRESS_FILE.write_if_changed(root, &progress)? {
             log::info!("ceph: {message}");
         }
         Ok(())

@@ -5,12 +5,13 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use cias_cluster::nodes;
+use cias_host::clock;
 use cias_host::outcome::ErrorClass;
 use cias_host::system::System;
 use cias_host::wait::Wait;
-use cias_host::{clock, files};
 use cias_platform::ceph::{self, CephConf, CephDaemons, CephStatus, OsdMap, forming};
 use cias_platform::cluster::members::Members;
+use cias_platform::json_file::{JsonFile, Lenient};
 use cias_platform::{init, pmxcfs, storage};
 use cias_site::Site;
 use cias_site::ceph::{CephRelease, MIN_NODES, POOL};
@@ -21,7 +22,8 @@ use super::plan::{Node, SetupView, Task, monitor_wait};
 use super::record::{self, ClusterRecord, ClusterStage, NodeReport, Seat};
 
 /// Holds the monotonic time and the cause of the last failure to upgrade Proxmox's storage library.
-pub(super) const LIBRARY_FAILURE_FILE: &str = "/run/cias/ceph-library-failure.json";
+pub(super) static LIBRARY_FAILURE_FILE: JsonFile<(Duration, String), Lenient> =
+    JsonFile::local("/run/cias/ceph-library-failure.json", 0o644);
 const LIBRARY_RETRY_DELAY: Duration = Duration::from_mins(10);
 
 const QUORUM_TIMEOUT: Duration = Duration::from_mins(1);
@@ -143,8 +145,7 @@ impl<'a> Pass<'a> {
     /// free for the administrator.
     fn ensure_storage_library(&self) -> Result<()> {
         let root = &self.system.root;
-        let last: Option<(Duration, String)> = root.read_json(LIBRARY_FAILURE_FILE);
-        if let Some((failed_at, cause)) = last
+        if let Some((failed_at, cause)) = LIBRARY_FAILURE_FILE.read(root)
             && clock::monotonic() < failed_at + LIBRARY_RETRY_DELAY
         {
             bail!(cause);
@@ -152,8 +153,7 @@ impl<'a> Pass<'a> {
 
         let result = forming::ensure_storage_library(self.system);
         if let Err(error) = &result {
-            let failure = serde_json::to_vec(&(clock::monotonic(), format!("{error:#}")))?;
-            files::write(&root.path(LIBRARY_FAILURE_FILE), failure, 0o644)?;
+            LIBRARY_FAILURE_FILE.write(root, &(clock::monotonic(), format!("{error:#}")))?;
         }
         result
     }

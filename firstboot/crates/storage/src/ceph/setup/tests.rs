@@ -339,7 +339,7 @@ fn each_node_gets_the_packages_of_proxmox_that_the_keys_need() {
         let failure = cluster
             .server(number)
             .root
-            .path(super::pass::LIBRARY_FAILURE_FILE);
+            .path(super::pass::LIBRARY_FAILURE_FILE.path());
         std::fs::remove_file(failure).unwrap();
     }
     cluster.assert_completes();
@@ -383,7 +383,7 @@ fn only_a_node_with_work_left_says_which_process_it_waits_for() {
         let pid = forming::find_changing_process(&server.root).unwrap();
         let setup = CephSetup::default();
         setup.publish_wait_for(&server.root, pid).unwrap();
-        server.read(PROGRESS_FILE)
+        server.read(PROGRESS_FILE.path())
     };
 
     assert_eq!(published(), "");

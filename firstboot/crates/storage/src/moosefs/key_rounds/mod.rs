@@ -14,6 +14,7 @@ use cias_host::files;
 use cias_host::outcome::ErrorClass;
 use cias_host::system::Sysroot;
 use cias_platform::cluster::{durability, liveness};
+use cias_platform::json_file::{JsonFile, Lenient};
 use cias_platform::pmxcfs;
 use cias_platform::pmxcfs::cias::{NEWEST_STORAGE_KEY, STORAGE_KEY_ROUND, node_key_report};
 use cias_site::Site;
@@ -99,8 +100,8 @@ pub(super) fn require_first_key(root: &Sysroot) -> Result<()> {
     pmxcfs::write_shared(&root.path(STORAGE_KEY_ROUND), round.render())
 }
 
-fn read_report(root: &Sysroot, node: &str) -> Option<KeyReport> {
-    root.read_json(&node_key_report(node))
+fn report_file(node: &str) -> JsonFile<KeyReport, Lenient> {
+    JsonFile::shared_at(node_key_report(node))
 }
 
 fn decide_now(root: &Sysroot, newest_key: StorageKey) -> Result<Decision> {
@@ -118,7 +119,7 @@ fn decide_now(root: &Sysroot, newest_key: StorageKey) -> Result<Decision> {
                 ability: ProofAbility::Nothing,
             })
         } else {
-            read_report(root, &node.name)
+            report_file(&node.name).read(root)
         };
         members.push(NodeFacts {
             name: node.name,
@@ -162,9 +163,8 @@ pub fn take_part(root: &Sysroot, site: &Site, me: &str) -> Result<()> {
         wants_proof: site.moosefs.is_closed() && !local::is_proof_suspended(root)?,
         ability: local::ability(root, &round)?,
     };
-    if read_report(root, me).as_ref() != Some(&report) {
-        let file = root.path(&node_key_report(me));
-        pmxcfs::write_shared(&file, serde_json::to_vec(&report)?)?;
+    if report_file(me).read(root).as_ref() != Some(&report) {
+        report_file(me).write(root, &report)?;
     }
 
     if !matches!(decide_now(root, newest_key(root)?.0)?, Decision::Begin(_)) {
