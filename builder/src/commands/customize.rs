@@ -11,7 +11,7 @@ use cias_host::modes;
 use cias_host::outcome::ErrorClass;
 use cias_site::Site;
 use cias_site::region::{self, COPY_SIZE};
-use cias_site::schema::releases::{keys_newer_than, version_numbers};
+use cias_site::schema::releases::{OLDEST_RELEASE, is_too_old, keys_newer_than, version_numbers};
 use clap::Args;
 use rustix::fs::{Advice, FlockOperation, OFlags, fadvise, flock};
 use rustix::io::Errno;
@@ -112,6 +112,7 @@ impl SiteChange {
                 ))
             })?;
         let manifest = Manifest::from_bytes(&manifest_bytes)?;
+        require_recent_image(args, &manifest.builder)?;
         let image =
             open_needed_directories(iso, &manifest, family::of(&cias_files).name_table_paths())?;
 
@@ -214,6 +215,19 @@ fn open_needed_directories(path: &Path, manifest: &Manifest, tables: &[&str]) ->
     } else {
         IsoImage::open(path)
     }
+}
+
+/// Refuses the image of a release whose keys are no longer known.
+fn require_recent_image(args: &CustomizeArgs, builder: &str) -> Result<()> {
+    if !manifest::release_of(builder).is_some_and(|release| is_too_old(&release)) {
+        return Ok(());
+    }
+    Err(ErrorClass::BadInput.error(format!(
+        "{} was built by {builder}, and only images of {OLDEST_RELEASE} or later can be \
+         customized; nothing was written. {}",
+        args.iso.display(),
+        advice_to_build(args)
+    )))
 }
 
 /// Can the node program on an image that `builder` made read the site file `site_toml`? `customize`
@@ -388,47 +402,24 @@ mod tests {
     #[test]
     fn an_image_of_the_earlier_release_takes_a_site_without_the_new_keys() {
         for (builder, site, wanted) in [
-            (manifest::BUILDER_VERSION, "[power]\nups = []\n", true),
+            (manifest::BUILDER_VERSION, "[notify]\nfrom = 'a'\n", true),
             (
-                "cias-builder 0.1.0",
-                "[power]\nminutes = 0\n# ups = []\n",
+                "cias-builder 0.5.0",
+                "[notify]\nmail = 'a'\n# from = 'a'\n",
                 true,
             ),
-            ("cias-builder 0.1.0", "[power]\nups = []\n", false),
+            ("cias-builder 0.5.0", "[[storage]]\nname = 'a'\n", true),
+            ("cias-builder 0.5.0", "[notify]\nfrom = 'a'\n", false),
             (
-                "cias-builder 0.1.0",
-                "guests = { watchdog = \"softdog\" }\n",
+                "cias-builder 0.5.0",
+                "guests = { cluster_nodes = [] }\n",
                 false,
             ),
-            ("cias-builder 0.1.0", "network.vlan = 7\n", false),
-            ("cias-builder 0.2.0", "[power]\nups = []\n", true),
-            ("cias-builder 0.2.0", "[power]\nups_only = true\n", false),
-            ("cias-builder 0.2.0", "[[nas]]\nname = 'a'\n", true),
-            ("cias-builder 0.2.0", "[[storage]]\nname = 'a'\n", false),
+            ("cias-builder 0.5.0", "notify.from = 'a'\n", false),
             ("cias-builder 9.0.0", "", false),
             ("another tool", "", false),
         ] {
             assert_eq!(can_read_site(builder, site), wanted, "{builder}: {site}");
-        }
-    }
-
-    #[test]
-    fn an_older_image_gets_no_value_that_its_node_program_would_refuse() {
-        for (line, old, new) in [
-            ("backup.guests = '%'", "0 21 * * *", "21:00"),
-            ("install.disk.path = '%'", "/dev/sda", "/dev/sd?"),
-            ("network.ntp = ['a.example', '%']", "192.0.2.1", "router"),
-            ("site.mail = '%'", "a@example.com", "root@pve"),
-            (
-                "site.ssh_keys = ['% A']",
-                "ssh-ed25519",
-                "ecdsa-sha2-nistp521",
-            ),
-            ("[[networks]]\nmtu = %", "9000", "9216"),
-            ("[[nodes.machine]]\nname = '%'", "oak", "Oak"),
-        ] {
-            let reads = |value| can_read_site("cias-builder 0.3.0", &line.replace('%', value));
-            assert!(reads(old) && !reads(new), "{line}");
         }
     }
 }

@@ -229,6 +229,12 @@ fn an_iso_that_cannot_be_customized_is_refused_before_a_byte_is_written() {
             "build --iso released.iso --site site.toml --out new.iso`",
         ),
         (
+            "released.iso",
+            "site.toml",
+            3,
+            "built by cias-builder 0.1.0, and only images of 0.5.0 or later can be customized",
+        ),
+        (
             "changed.iso",
             "site.toml",
             3,

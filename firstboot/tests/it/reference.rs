@@ -330,7 +330,7 @@ fn the_reference_documents_every_key_that_the_parser_knows() {
         for (key, values) in keys {
             let path = format!("{path}.{key}");
             let index = unread.iter().position(|key| key.path == path);
-            let index = index.unwrap_or_else(|| panic!("{path} is not in schema/declarations.rs"));
+            let index = index.unwrap_or_else(|| panic!("{path} is read without `declare`"));
             let key = unread.remove(index);
             if key.meaning.starts_with(ONLY_ON_3_2) {
                 assert_on_the_page_of_3_2(key, values);

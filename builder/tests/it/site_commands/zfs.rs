@@ -2,12 +2,10 @@
 
 use std::fs;
 
-use cias_site::schema::releases::keys_newer_than;
-
 use super::{builder, init_with, text};
 
 #[test]
-fn init_writes_a_mirror_that_check_describes_and_older_nodes_are_not_given() {
+fn init_writes_a_mirror_that_check_describes() {
     let dir = tempfile::tempdir().unwrap();
     let output = init_with(
         dir.path(),
@@ -19,12 +17,6 @@ fn init_writes_a_mirror_that_check_describes_and_older_nodes_are_not_given() {
     assert!(
         plan.contains("zfs-mirror on two disks: serial A1 and B2\n"),
         "{plan}"
-    );
-    let site = fs::read_to_string(dir.path().join("site.toml")).unwrap();
-    let newer = keys_newer_than(&site, &[0, 3, 0]).unwrap();
-    assert!(
-        newer.contains(&"install.filesystem".to_owned()),
-        "{newer:?}"
     );
 }
 
@@ -116,9 +108,6 @@ fn init_writes_a_pool_that_check_describes_and_refuses_beside_other_storage() {
 
         let path = dir.path().join("site.toml");
         let site = fs::read_to_string(&path).unwrap();
-        let newer = keys_newer_than(&site, &[0, 4, 0]).unwrap();
-        assert!(newer.contains(&"disks.zfs_pool".to_owned()), "{newer:?}");
-
         fs::write(&path, site.replace("\nenable = false", "")).unwrap();
         let output = builder(dir.path(), &["check", "site.toml"]);
         assert!(

@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::Serialize;
 
 use crate::reader::TableReader;
-use crate::shown::Disclosure;
+use crate::schema::Effect::AtOnce;
+use crate::schema::declare;
 use crate::values::{Validated, accept_if, is_proxmox_id};
 
 /// The roles that Proxmox VE 9 defines itself (docs/dev/facts-pve-9.md 6.4).
@@ -39,16 +40,27 @@ pub struct ApiUserConfig {
 }
 
 pub(crate) fn read(section: &TableReader) -> ApiUserConfig {
-    let name = section.required("name", "a user such as terraform@pve", user_name);
-    let role = section.required("role", "a role such as PVEAdmin", identifier);
-    let privileges = section.text_list("privileges", Disclosure::Value, privilege);
-    let token = section.required("token", "a name for the token, such as ci", identifier);
-    section.finish();
     ApiUserConfig {
-        name: name.unwrap_or_default(),
-        role: role.unwrap_or_default(),
-        privileges: privileges.into_iter().flatten().collect(),
-        token: token.unwrap_or_default(),
+        name: declare(section, "name", AtOnce)
+            .means(
+                "a [user for Terraform or Ansible](../how-to/add-an-api-user.md) on Proxmox VE 9",
+            )
+            .required("a user such as terraform@pve", user_name)
+            .unwrap_or_default(),
+        role: declare(section, "role", AtOnce)
+            .means("the user's role on the whole cluster, such as `PVEAdmin`")
+            .required("a role such as PVEAdmin", identifier)
+            .unwrap_or_default(),
+        privileges: declare(section, "privileges", AtOnce)
+            .means("the privileges of that role, if it is a new one")
+            .with_example("VM.Audit")
+            .list(privilege)
+            .into_iter()
+            .collect(),
+        token: declare(section, "token", AtOnce)
+            .means("the name of the user's API token")
+            .required("a name for the token, such as ci", identifier)
+            .unwrap_or_default(),
     }
 }
 
@@ -56,8 +68,12 @@ pub(crate) fn read(section: &TableReader) -> ApiUserConfig {
 pub(crate) fn read_secrets(secrets: &TableReader) -> BTreeMap<String, String> {
     let mut all = BTreeMap::new();
     for section in secrets.rows("api_user") {
-        let name = section.required("name", "the name of an [[api_user]]", user_name);
-        let secret = section.secret("token_secret", WANTED_SECRET, token_secret);
+        let name = declare(&section, "name", AtOnce)
+            .means("the `[[api_user]]` that this secret belongs to")
+            .required("the name of an [[api_user]]", user_name);
+        let secret = declare(&section, "token_secret", AtOnce)
+            .means("the secret of that user's token")
+            .secret(WANTED_SECRET, token_secret);
         section.finish();
 
         let Some(name) = name else { continue };
@@ -68,7 +84,7 @@ pub(crate) fn read_secrets(secrets: &TableReader) -> BTreeMap<String, String> {
                 "remove one of them",
             );
         }
-        all.insert(name, secret.unwrap_or_default());
+        all.insert(name, secret);
     }
     all
 }

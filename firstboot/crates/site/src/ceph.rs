@@ -6,6 +6,8 @@ use serde::Serialize;
 
 use crate::networks::Traffic;
 use crate::reader::TableReader;
+use crate::schema::Effect::{AtNextUse, AtOnce, Never};
+use crate::schema::declare;
 use crate::values::Validated;
 use crate::{Network, Site};
 
@@ -113,15 +115,28 @@ impl Site {
 }
 
 pub(crate) fn read(section: &TableReader) -> CephConfig {
-    let ceph = CephConfig {
-        enable: section.flag_or_default("enable"),
-        release: section.text_or_default("release", CephRelease::parse),
-        cephfs: section.flag_or_default("cephfs"),
+    CephConfig {
+        enable: declare(section, "enable", Never)
+            .means(
+                "whether the nodes [set up Ceph](../how-to/use-ceph.md) on their data disks; needs \
+                 Proxmox VE 9 and `moosefs.enable = false`",
+            )
+            .flag_or(false),
+        release: declare(section, "release", AtNextUse)
+            .means("the release for nodes that lack Ceph; a change upgrades no node")
+            .text_or("tentacle", CephRelease::parse),
+        cephfs: declare(section, "cephfs", AtOnce)
+            .means(
+                "whether the nodes make a [CephFS](../concepts/ceph.md#what-is-set-up) for ISOs, \
+                 templates and snippets; `init` turns it on, and `false` removes nothing",
+            )
+            .flag_or(false),
         // Ceph advises against less than 2 GiB.
-        osd_memory_gib: section
-            .number("osd_memory_gib", 2..=64)
-            .map(i64::unsigned_abs),
-    };
-    section.finish();
-    ceph
+        osd_memory_gib: declare(section, "osd_memory_gib", AtOnce)
+            .means(
+                "the memory that each OSD aims to use; without the key, Ceph keeps its setting, \
+                 which is 4 at first",
+            )
+            .number(2..=64),
+    }
 }

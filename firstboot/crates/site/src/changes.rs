@@ -6,6 +6,7 @@ use anyhow::{Context, Result};
 
 use crate::Site;
 use crate::schema::{Effect, SITE_KEYS, SiteKey};
+use crate::secrets::SecretValues;
 use crate::vrid::virtual_router_id;
 
 /// The key of VRRP's virtual router ID.
@@ -52,7 +53,7 @@ pub fn unchangeable_values(site: &Site) -> Result<Vec<(&'static str, String)>> {
     let mut all = values_by_key(site)?;
     let mut values = Vec::new();
     for key in SITE_KEYS.iter().filter(|key| key.effect == Effect::Never) {
-        let default = key.default.map(|value| value.to_string());
+        let default = key.default.map(str::to_owned);
         values.push((
             key.path,
             all.remove(key.path).or(default).unwrap_or_default(),
@@ -85,53 +86,9 @@ fn values_by_key(site: &Site) -> Result<BTreeMap<String, String>> {
         }
     }
 
-    // Serialising a site leaves its secrets out.
-    let secrets = &site.secrets;
-    let hidden = [
-        (
-            "site.secrets",
-            [
-                &*secrets.key,
-                &secrets.join_key_public,
-                &secrets.enrol_host_key_public,
-                &secrets.vrrp_password,
-            ]
-            .concat(),
-        ),
-        (
-            "site.secrets.relay_password",
-            secrets.relay_password.clone().unwrap_or_default(),
-        ),
-        ("site.secrets.disk_key", secrets.data_disk_key().to_owned()),
-        (
-            "site.secrets.gateway_password_hash",
-            secrets.gateway_password_hash.clone().unwrap_or_default(),
-        ),
-        (
-            "site.root_password_hash",
-            site.site.root_password_hash.clone(),
-        ),
-        (
-            "notify.webhook",
-            site.notify.webhook.clone().unwrap_or_default(),
-        ),
-        (
-            "site.secrets.storage",
-            serde_json::to_string(&secrets.storage)?,
-        ),
-        (
-            "site.secrets.api_user",
-            serde_json::to_string(&secrets.api_user)?,
-        ),
-        (VRID_KEY, virtual_router_id(site)?.to_string()),
-    ];
-    all.extend(hidden.map(|(key, value)| (key.to_owned(), value)));
-
-    let hook_files: Vec<String> = site
-        .hooks
-        .iter()
-        .map(|hook| hook.embedded.encode())
-        .collect();
-    all.insert("hook.embedded".to_owned(), hook_files.join("\n"));
+    for (name, text) in SecretValues::of(site).compared {
+        all.insert(name.to_owned(), text);
+    }
+    all.insert(VRID_KEY.to_owned(), virtual_router_id(site)?.to_string());
     Ok(all)
 }

@@ -6,7 +6,8 @@ use cias_host::hex;
 use serde::Serialize;
 
 use super::reader::TableReader;
-use super::shown::Disclosure;
+use super::schema::Effect::{self, AtNextUse, AtOnce, Elsewhere};
+use super::schema::declare;
 use super::{Network, NetworkConfig, values};
 
 /// The file extensions by which Proxmox VE tells how an archive is compressed
@@ -21,6 +22,9 @@ pub const ARCHIVE_ON_NODE: &str = "/var/lib/vz/dump/cias-gateway";
 
 /// The guest numbering scheme has room for this many WAN addresses.
 const MAX_VM_ADDRESSES: usize = 251;
+
+const IN_ROUTER_FILE: Effect =
+    Elsewhere("only in the first router.toml: change wan.forwarders there");
 
 /// The software in the gateway VM.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -95,32 +99,47 @@ impl GatewayConfig {
 
 /// Reads the section. With `kind = "none"` the other keys may stay in the file.
 pub(super) fn read(section: &TableReader, net: &NetworkConfig) -> Option<GatewayConfig> {
-    let kind = section.text_or_default("kind", values::one_of(&["appliance", "zentyal3", "none"]));
-    let admin = section.text_or_default("admin", admin_account);
-    let proxmox_address = section.text("proxmox_address", values::address);
-    let nas_address = section.text("nas_address", values::address);
-    let vm_addresses = section
-        .text_list("vm_addresses", Disclosure::Value, values::address)
-        .unwrap_or_default();
-    let netmask = section
-        .text("netmask", netmask)
+    let kind = declare(section, "kind", AtOnce)
+        .means(
+            "what runs in the [gateway VM](../how-to/add-the-gateway.md): the image as \
+             `cias-builder gateway-image` makes it, or your own Zentyal 3.0",
+        )
+        .text_or("none", values::one_of(&["appliance", "zentyal3", "none"]));
+    let admin = declare(section, "admin", AtOnce)
+        .means("the administrator's account in the gateway VM")
+        .text_or("admin", admin_account);
+    let proxmox_address = declare(section, "proxmox_address", AtNextUse)
+        .means("the gateway VM's WAN address for the nodes; required with a gateway VM")
+        .with_example("192.168.56.102")
+        .text(values::address);
+    let nas_address = declare(section, "nas_address", AtNextUse)
+        .means("the gateway VM's WAN address for the NAS servers")
+        .with_example("192.168.56.103")
+        .text(values::address);
+    let vm_addresses = vm_addresses(section);
+    let netmask = declare(section, "netmask", AtNextUse)
+        .means("netmask of the WAN; by default that of `network.wan_address`")
+        .text(netmask)
         .or(net.wan_address.map(|wan| wan.network.mask()));
-    let gateway = section.text("gateway", values::address).or(net.wan_gateway);
-    let forwarders = section
-        .text_list("forwarders", Disclosure::Value, values::address)
-        .unwrap_or_default();
-    let isolated = section.flag_or_default("isolated");
-    let url = section.text_showing("url", Disclosure::Nothing, values::url);
-    let sha256 = section.text("sha256", sha256_checksum);
-    section.finish();
-
-    if vm_addresses.len() > MAX_VM_ADDRESSES {
-        section.report(
-            "vm_addresses",
-            format!("a list of {}", vm_addresses.len()),
-            format!("at most {MAX_VM_ADDRESSES}"),
-        );
-    }
+    let gateway = declare(section, "gateway", AtNextUse)
+        .means("the upstream router; by default `network.wan_gateway`")
+        .with_example("192.168.56.1")
+        .text(values::address)
+        .or(net.wan_gateway);
+    let forwarders = declare(section, "forwarders", IN_ROUTER_FILE)
+        .means(
+            "resolvers that the appliance asks for names outside the site; by default the upstream \
+             router. They go into the first `router.toml`",
+        )
+        .with_example("192.168.56.53")
+        .list(values::address);
+    let isolated = declare(section, "isolated", AtNextUse)
+        .means(
+            "whether the LAN has its own switch or VLAN, so that DHCP may give an address to any \
+             client",
+        )
+        .flag_or(false);
+    let download = download(section);
 
     let require = |key, wanted| {
         if !section.has(key) {
@@ -169,9 +188,45 @@ pub(super) fn read(section: &TableReader, net: &NetworkConfig) -> Option<Gateway
         gateway: gateway?,
         forwarders,
         isolated,
-        download: url
-            .zip(sha256)
-            .map(|(url, sha256)| ArchiveDownload { url, sha256 }),
+        download,
+    })
+}
+
+fn vm_addresses(section: &TableReader) -> Vec<Ipv4Addr> {
+    let vm_addresses = declare(section, "vm_addresses", AtNextUse)
+        .means(
+            "the gateway VM's WAN addresses for the guests: the first for VMIDs 101 to 599, the \
+             second for 1101 to 1599, and so on",
+        )
+        .with_example("192.168.56.104")
+        .list(values::address);
+    if vm_addresses.len() > MAX_VM_ADDRESSES {
+        section.report(
+            "vm_addresses",
+            format!("a list of {}", vm_addresses.len()),
+            format!("at most {MAX_VM_ADDRESSES}"),
+        );
+    }
+    vm_addresses
+}
+
+fn download(section: &TableReader) -> Option<ArchiveDownload> {
+    let url = declare(section, "url", AtNextUse)
+        .means(
+            "where the founder downloads the VM's archive if it is not on the ISO. A host outside \
+             the LAN needs `network.wan_address`, and `network.wan_gateway` resolves its name",
+        )
+        .with_example("http://192.168.56.7/zentyal.vma.lzo")
+        .reported_as("gateway.download")
+        .confidential_text(values::url);
+    let sha256 = declare(section, "sha256", AtNextUse)
+        .means("SHA-256 of that archive; required with `url`")
+        .reported_as("gateway.download")
+        .text(sha256_checksum);
+
+    Some(ArchiveDownload {
+        url: url?,
+        sha256: sha256?,
     })
 }
 

@@ -5,14 +5,17 @@ use std::time::Duration;
 
 use serde::{Serialize, Serializer};
 
-use super::defaults::default_number;
 use super::reader::TableReader;
+use super::schema::Effect::AtOnce;
+use super::schema::declare;
 use super::values::one_of;
 use super::{MAX_OUTAGE_MINUTES, Site};
 
 /// The shortest time after which an unreachable node is sure to have stopped its guests, even if
 /// its election daemon hangs and its watchdog must reset it.
 pub const MIN_TAKEOVER_SECONDS: u16 = 41;
+
+const DEFAULT_TAKEOVER_SECONDS: u16 = 45;
 
 /// The number of the gateway VM, in a site that has one.
 const GATEWAY_VM: u32 = 100;
@@ -67,8 +70,7 @@ impl GuestsConfig {
 
     /// The value of `takeover_seconds`, unless it is the default.
     pub fn own_takeover_seconds(&self) -> Option<u16> {
-        let default: u16 = default_number("guests.takeover_seconds");
-        Some(self.takeover_seconds).filter(|seconds| *seconds != default)
+        Some(self.takeover_seconds).filter(|seconds| *seconds != DEFAULT_TAKEOVER_SECONDS)
     }
 
     /// Whether to use the server's hardware watchdog instead of the kernel's softdog.
@@ -101,33 +103,47 @@ impl Site {
 }
 
 pub(super) fn read(section: &TableReader) -> GuestsConfig {
-    let takeover = section.text_or_default("takeover", one_of(&["restart", "leave"]));
-    let takeover_seconds =
-        section.number_or_default("takeover_seconds", MIN_TAKEOVER_SECONDS.into()..=3600);
+    GuestsConfig {
+        takeover: declare(section, "takeover", AtOnce)
+            .means(
+                "whether other nodes start the guests of an unreachable node. On Proxmox VE 9 they \
+                 become HA resources",
+            )
+            .text_or("restart", one_of(&["restart", "leave"])),
+        takeover_seconds: declare(section, "takeover_seconds", AtOnce)
+            .means(
+                "only on Proxmox VE 3.2: seconds until [VMs on shared \
+                 storage](../concepts/failover.md#when-guests-move) start on another node",
+            )
+            .number_or(DEFAULT_TAKEOVER_SECONDS, MIN_TAKEOVER_SECONDS.into()..=3600),
+        restore_minutes: restore_time(section),
+        watchdog: declare(section, "watchdog", AtOnce)
+            .means(
+                "only on Proxmox VE 3.2: whether the kernel's softdog or the server's hardware \
+                 watchdog resets a hung node",
+            )
+            .text_or("softdog", one_of(&["softdog", "hardware"])),
+        cluster_nodes: declare(section, "cluster_nodes", AtOnce)
+            .means(
+                "ids of guests that are nodes of this cluster; no other guest can use a node's \
+                 address or the VIP",
+            )
+            .since("0.6.0")
+            .numbers(100..=999_999_999),
+    }
+}
 
-    let minutes = section.words_or_number(
-        "restore_minutes",
-        &["auto", "never"],
-        0..=MAX_OUTAGE_MINUTES.into(),
-    );
-    let restore_minutes = match minutes.and_then(|minutes| u16::try_from(minutes).ok()) {
+fn restore_time(section: &TableReader) -> RestoreTime {
+    let minutes = declare(section, "restore_minutes", AtOnce)
+        .means(
+            "only on Proxmox VE 3.2: minutes until VMs with a local disk are restored from a \
+             backup; \"auto\" means after `watch.minutes`, just before the node is removed",
+        )
+        .number_or_word(&["auto", "never"], 0..=MAX_OUTAGE_MINUTES.into());
+    match minutes {
         Some(minutes) => RestoreTime::Minutes(minutes),
         None if section.is_word("restore_minutes", "auto") => RestoreTime::Auto,
         None => RestoreTime::Never,
-    };
-
-    let watchdog = section.text_or_default("watchdog", one_of(&["softdog", "hardware"]));
-    let ids = section.number_list("cluster_nodes", 100..=999_999_999);
-    let ids = ids.into_iter().flatten();
-    let cluster_nodes = ids.filter_map(|id| u32::try_from(id).ok()).collect();
-    section.finish();
-
-    GuestsConfig {
-        takeover,
-        takeover_seconds,
-        restore_minutes,
-        watchdog,
-        cluster_nodes,
     }
 }
 

@@ -10,7 +10,6 @@ mod builtin;
 pub mod ceph;
 pub mod changes;
 pub mod decode;
-mod defaults;
 pub mod document;
 pub mod findings;
 pub mod former_defaults;
@@ -32,6 +31,7 @@ pub mod reader;
 pub mod redact;
 pub mod region;
 pub mod schema;
+mod secrets;
 mod shown;
 mod source;
 mod status_page;
@@ -50,7 +50,6 @@ use std::ops::RangeInclusive;
 
 pub use address::{HardwareId, NodeIdentity, is_placeholder, web_console_url};
 pub use api_user::ApiUserConfig;
-pub use defaults::defaults;
 pub use findings::Finding;
 pub use given_secrets::GivenSecrets;
 pub use guests::{GuestsConfig, MIN_TAKEOVER_SECONDS, RestoreTime};
@@ -62,6 +61,7 @@ pub use nas::NasConfig;
 pub use ports::{NicRules, NicSelector, ServerNicRules};
 pub use proxmox::{ProxmoxConfig, ProxmoxVersion};
 pub use range::AddressRange;
+pub use read::defaults;
 use serde::Serialize;
 pub use shown::{Disclosure, describe_value, escape_invisible};
 pub use status_page::{STATUS_PAGE_PORT, StatusPageConfig};
@@ -566,7 +566,7 @@ impl WatchConfig {
     pub fn default_minutes(version: Option<ProxmoxVersion>) -> u16 {
         match version {
             Some(ProxmoxVersion::Pve3) => 30,
-            Some(ProxmoxVersion::Pve9) | None => defaults::default_number("watch.minutes"),
+            Some(ProxmoxVersion::Pve9) | None => 0,
         }
     }
 }

@@ -283,7 +283,7 @@ fn load_secrets(
     general: &TableReader,
 ) -> Option<LoadedSecrets> {
     let has_secrets_file = general.has("secrets_file");
-    let name = general.text("secrets_file", |name| secrets_file_name(site_path, name));
+    let name = read::declare_secrets_file(general).text(|name| secrets_file_name(site_path, name));
 
     match (secrets, name) {
         (SecretsSource::SiteFile, Some(name)) => Some(load_secrets_file(

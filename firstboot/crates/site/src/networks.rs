@@ -7,7 +7,9 @@ use serde::Serialize;
 
 use crate::read::{BOND_MODES, MAX_MTU_BYTES, VLAN_IDS};
 use crate::reader::TableReader;
-use crate::{Disclosure, Network, NicSelector, Site, ports, values};
+use crate::schema::Effect::AfterReboot;
+use crate::schema::declare;
+use crate::{Network, NicSelector, Site, ports, values};
 
 /// The MTU of an interface for which the site sets none.
 pub const DEFAULT_MTU: u16 = 1500;
@@ -145,27 +147,45 @@ pub(crate) fn read(sections: &[TableReader]) -> Vec<ExtraNetwork> {
     let mut networks = Vec::new();
     for section in sections {
         networks.push(read_network(section, &networks));
+        section.finish();
     }
     networks
 }
 
 fn read_network(section: &TableReader, earlier: &[ExtraNetwork]) -> ExtraNetwork {
-    let name = section.required("name", "a name such as \"storage\"", values::dns_label);
-    let ports = sorted(section.text_list("ports", Disclosure::Value, ports::nic_selector));
-    let network = ExtraNetwork {
+    let name = declare(section, "name", AfterReboot)
+        .means("the name of a [network besides the LAN](../how-to/add-networks.md), for messages")
+        .required("a name such as \"storage\"", values::dns_label);
+    let ports = declare(section, "ports", AfterReboot)
+        .means("the network's own NICs; without any, it is a VLAN on the LAN's NICs")
+        .list(ports::nic_selector);
+    let ports = sorted(ports);
+    ExtraNetwork {
         name: name.unwrap_or_default(),
         bond_number: bond_number(&ports, earlier),
         ports,
-        vlan: section
-            .number("vlan", VLAN_IDS)
-            .and_then(|number| u16::try_from(number).ok()),
-        bond_mode: section.text_or_default("bond_mode", values::one_of(BOND_MODES)),
-        mtu: section.number_or_default("mtu", MIN_MTU_BYTES..=MAX_MTU_BYTES),
-        subnet: section.text("subnet", values::network),
-        carries: sorted(section.text_list("carries", Disclosure::Value, Traffic::parse)),
-    };
-    section.finish();
-    network
+        vlan: declare(section, "vlan", AfterReboot)
+            .means("the network's VLAN, if the switch carries it tagged")
+            .number(VLAN_IDS),
+        bond_mode: declare(section, "bond_mode", AfterReboot)
+            .means("how the network's own NICs share the load")
+            .text_or("active-backup", values::one_of(BOND_MODES)),
+        mtu: declare(section, "mtu", AfterReboot)
+            .means("the network's MTU")
+            .number_or(DEFAULT_MTU, MIN_MTU_BYTES..=MAX_MTU_BYTES),
+        subnet: declare(section, "subnet", AfterReboot)
+            .means("each node gets the address in it that ends like its address in the LAN")
+            .with_example("172.16.0.0/16")
+            .text(values::network),
+        carries: sorted(
+            declare(section, "carries", AfterReboot)
+                .means(
+                    "what uses the network; `cias site apply` adds no link to corosync, and does \
+                     not move Ceph",
+                )
+                .list(Traffic::parse),
+        ),
+    }
 }
 
 fn bond_number(ports: &[NicSelector], earlier: &[ExtraNetwork]) -> usize {
@@ -179,8 +199,7 @@ fn bond_number(ports: &[NicSelector], earlier: &[ExtraNetwork]) -> usize {
     highest.unwrap_or(0) + 1
 }
 
-fn sorted<T: Ord>(list: Option<Vec<T>>) -> Vec<T> {
-    let mut list = list.unwrap_or_default();
+fn sorted<T: Ord>(mut list: Vec<T>) -> Vec<T> {
     list.sort();
     list.dedup();
     list

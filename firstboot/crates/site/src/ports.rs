@@ -5,11 +5,14 @@ use std::fmt;
 use serde::{Serialize, Serializer};
 
 use super::reader::TableReader;
-use super::shown::Disclosure;
+use super::schema::Effect::{AfterReboot, AtNextUse};
+use super::schema::declare;
 use super::{HardwareId, MachineEntry, Site, values};
 
 /// With a number after them, the names of interfaces that cannot go into a bond.
 const UNUSABLE_NAME_STEMS: &[&str] = &["bond", "rename", "vmbr", "wlan"];
+
+const NAME_A_NIC: &str = "name at least one NIC, or remove the key";
 
 /// A way to identify NICs.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -71,8 +74,27 @@ impl ServerNicRules {
 
 /// Reads `[network.ports]`.
 pub(crate) fn read(section: &TableReader) -> NicRules {
-    let also = selectors(section, "also");
-    let ServerNicRules { only, except } = read_for_server(section);
+    let also = declare(section, "also", AfterReboot)
+        .means(
+            "NICs to bond that are normally left out: USB links to another device, such as the \
+             management controller, and virtual functions",
+        )
+        .list(nic_selector);
+    let except = declare(section, "except", AfterReboot)
+        .means(
+            "NICs not to bond; an entry for one NIC (name, MAC address or PCI path) overrides an \
+             entry for a driver",
+        )
+        .list(nic_selector);
+    let only = declare(section, "only", AfterReboot)
+        .means(
+            "the [NICs to bond](../how-to/choose-nics.md), by name, MAC address, driver or PCI \
+             path, without probing",
+        )
+        .not_empty(NAME_A_NIC)
+        .list(nic_selector);
+
+    report_contradiction(section, "only", &only, &except);
     report_contradiction(section, "also", &also, &except);
     if !only.is_empty() && !also.is_empty() {
         section.report_problem(
@@ -89,19 +111,16 @@ pub(crate) fn read(section: &TableReader) -> NicRules {
     }
 }
 
-/// Reads `only` and `except`, and finishes the section.
+/// Reads `[nodes.machine.ports]`.
 pub(crate) fn read_for_server(section: &TableReader) -> ServerNicRules {
-    let except = selectors(section, "except");
-    let only = selectors(section, "only");
-    if section.list_length("only") == Some(0) {
-        section.report_problem(
-            "only",
-            "the list is empty",
-            "name at least one NIC, or remove the key",
-        );
-    }
+    let except = declare(section, "except", AtNextUse)
+        .means("further NICs not to bond on this server")
+        .list(nic_selector);
+    let only = declare(section, "only", AtNextUse)
+        .means("the NICs to bond on this server, whatever `network.ports` says")
+        .not_empty(NAME_A_NIC)
+        .list(nic_selector);
     report_contradiction(section, "only", &only, &except);
-    section.finish();
     ServerNicRules { only, except }
 }
 
@@ -115,12 +134,6 @@ pub(crate) fn complete_rules(site: &mut Site) {
     site.network.ports.claimed = networks
         .map(|network| (network.name.clone(), network.ports.clone()))
         .collect();
-}
-
-fn selectors(section: &TableReader, key: &'static str) -> Vec<NicSelector> {
-    section
-        .text_list(key, Disclosure::Value, nic_selector)
-        .unwrap_or_default()
 }
 
 fn report_contradiction(

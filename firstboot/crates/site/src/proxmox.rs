@@ -3,6 +3,8 @@
 use serde::Serialize;
 
 use crate::reader::TableReader;
+use crate::schema::Effect::AtOnce;
+use crate::schema::declare;
 use crate::values::{self, Validated};
 
 /// The release of Proxmox VE that a site is made for.
@@ -51,11 +53,18 @@ impl ProxmoxConfig {
 }
 
 pub(crate) fn read(section: &TableReader) -> ProxmoxConfig {
-    let version = section.text("version", ProxmoxVersion::parse);
-    let repository = section.text("repository", values::one_of(ProxmoxConfig::REPOSITORIES));
-    section.finish();
     ProxmoxConfig {
-        version,
-        repository,
+        version: declare(section, "version", AtOnce)
+            .means(
+                "the release that the site is made for; ISOs and nodes of the other one refuse it. \
+                 Without this key and `--iso`, `check` assumes 3.2, and `match` refuses",
+            )
+            .text(ProxmoxVersion::parse),
+        repository: declare(section, "repository", AtOnce)
+            .means(
+                "the [package repository](../how-to/update.md) of Proxmox VE 9; without the key, \
+                 apt's sources stay as they are",
+            )
+            .text(values::one_of(ProxmoxConfig::REPOSITORIES)),
     }
 }

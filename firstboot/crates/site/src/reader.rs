@@ -7,6 +7,7 @@ use toml_edit::{Item, Table, TableLike, Value};
 
 use super::findings::{Findings, display_path};
 use super::lookalikes;
+use super::schema::SiteKey;
 use super::shown::{self, Disclosure, SECRET_NOT_SHOWN};
 
 /// From this similarity on (Jaro-Winkler, 0 to 1), a known key is suggested for an unknown one.
@@ -20,6 +21,7 @@ pub struct TableReader<'d, 'f> {
     offset: usize,
     known_keys: RefCell<Vec<&'static str>>,
     findings: &'f Findings,
+    listed_keys: Option<&'f RefCell<Vec<SiteKey>>>,
 }
 
 impl<'d, 'f> TableReader<'d, 'f> {
@@ -31,7 +33,42 @@ impl<'d, 'f> TableReader<'d, 'f> {
             offset: 0,
             known_keys: RefCell::default(),
             findings,
+            listed_keys: None,
         }
+    }
+
+    /// An empty document, which collects the keys that its readers declare in `keys`.
+    pub(crate) fn listing(keys: &'f RefCell<Vec<SiteKey>>, findings: &'f Findings) -> Self {
+        Self {
+            table: None,
+            path: String::new(),
+            offset: 0,
+            known_keys: RefCell::default(),
+            findings,
+            listed_keys: Some(keys),
+        }
+    }
+
+    pub(crate) fn listed_keys(&self) -> Option<&'f RefCell<Vec<SiteKey>>> {
+        self.listed_keys
+    }
+
+    /// Reads the sub-table `key`, and reports its unknown keys.
+    pub fn read_section<T>(&self, key: &'static str, read: impl FnOnce(&Self) -> T) -> T {
+        let section = self.section(key);
+        let value = read(&section);
+        section.finish();
+        value
+    }
+
+    /// The same for each table of the array `key`.
+    pub(crate) fn read_sections<T>(&self, key: &'static str, read: impl Fn(&Self) -> T) -> Vec<T> {
+        let mut values = Vec::new();
+        for section in self.sections(key) {
+            values.push(read(&section));
+            section.finish();
+        }
+        values
     }
 
     /// The sub-table `key`. A missing one reads as empty, so that its defaults apply.
@@ -63,12 +100,17 @@ impl<'d, 'f> TableReader<'d, 'f> {
             offset,
             known_keys: RefCell::default(),
             findings: self.findings,
+            listed_keys: self.listed_keys,
         }
     }
 
     /// The tables of the array `key`, such as `[[nodes.machine]]`.
     pub fn sections(&self, key: &'static str) -> Vec<TableReader<'d, 'f>> {
         let path = self.path_of(key);
+        if self.listed_keys.is_some() {
+            // Without a table, the array's keys would not be read, and so not be listed.
+            return vec![self.child(None, format!("{path}[0]"), self.offset)];
+        }
         let Some(item) = self.item(key) else {
             return Vec::new();
         };
@@ -226,21 +268,10 @@ impl<'d, 'f> TableReader<'d, 'f> {
         wanted: &str,
         accept: impl Fn(&str) -> Result<T, String>,
     ) -> Option<T> {
-        self.required_showing(key, Disclosure::Value, wanted, accept)
-    }
-
-    /// As [`TableReader::required`], with a limit on how much of a wrong string a finding may show.
-    pub(crate) fn required_showing<T>(
-        &self,
-        key: &'static str,
-        disclosure: Disclosure,
-        wanted: &str,
-        accept: impl Fn(&str) -> Result<T, String>,
-    ) -> Option<T> {
         if !self.has(key) {
             self.report_missing(key, wanted);
         }
-        self.text_showing(key, disclosure, accept)
+        self.text(key, accept)
     }
 
     /// As [`TableReader::required`], but a finding never shows the value.
@@ -375,16 +406,6 @@ impl<'d, 'f> TableReader<'d, 'f> {
         value
             .as_bool()
             .or_else(|| self.report_wrong_value(key, Disclosure::Value, value, &wanted()))
-    }
-
-    /// A whole number inside `range`; `None` for the string `word`, which is also the default.
-    pub(crate) fn word_or_number(
-        &self,
-        key: &'static str,
-        word: &str,
-        range: RangeInclusive<i64>,
-    ) -> Option<i64> {
-        self.words_or_number(key, &[word], range)
     }
 
     /// A whole number inside `range`; `None` for each of the strings `words`.

@@ -4,7 +4,8 @@ use serde::Serialize;
 
 use super::read::node_network;
 use super::reader::TableReader;
-use super::shown::Disclosure;
+use super::schema::Effect::AtOnce;
+use super::schema::declare;
 use super::{Network, Site, values};
 
 /// The TCP port on which every node serves the status page.
@@ -36,7 +37,12 @@ impl Site {
 pub(super) fn read(section: &TableReader, enrol_port: u16) -> StatusPageConfig {
     // A site that gave the page's port to the enrolment service keeps it, and has no page.
     let is_port_free = enrol_port != STATUS_PAGE_PORT;
-    let enable = section.flag("enable").unwrap_or(is_port_free);
+    let enable = declare(section, "enable", AtOnce)
+        .means(
+            "whether every node serves the [status page](status-page.md); by default it does, \
+             unless `enrol.port` is 8007",
+        )
+        .flag_or(is_port_free);
     if enable && !is_port_free {
         section.report_problem(
             "enable",
@@ -45,13 +51,14 @@ pub(super) fn read(section: &TableReader, enrol_port: u16) -> StatusPageConfig {
         );
     }
 
-    let admin_networks = section
-        .text_list("admin_networks", Disclosure::Value, values::client_network)
-        .unwrap_or_default();
-    section.finish();
     StatusPageConfig {
         enable,
-        admin_networks,
+        admin_networks: declare(section, "admin_networks", AtOnce)
+            .means(
+                "who sees all of the status page without its token, and may open the MooseFS web \
+                 view; `init` asks for it",
+            )
+            .list(values::client_network),
     }
 }
 

@@ -3,6 +3,8 @@
 use serde::Serialize;
 
 use crate::reader::TableReader;
+use crate::schema::Effect::AtInstallation;
+use crate::schema::declare;
 use crate::values::{self, Validated};
 
 /// The values that Proxmox's installer offers (docs/dev/facts-pve-9.md 3.6).
@@ -76,16 +78,28 @@ pub struct ZfsOptions {
 
 impl ZfsOptions {
     pub(crate) fn read(section: &TableReader) -> Self {
-        let number = |key, range| u32::try_from(section.number(key, range)?).ok();
-        let options = Self {
-            ashift: number("ashift", 9..=16),
-            compress: section.text("compress", values::one_of(COMPRESSIONS)),
-            checksum: section.text("checksum", values::one_of(CHECKSUMS)),
-            copies: number("copies", 1..=3),
-            arc_max_mib: number("arc_max_mib", 64..=1_048_576),
-        };
-        section.finish();
-        options
+        Self {
+            ashift: declare(section, "ashift", AtInstallation)
+                .means(
+                    "the pool's sector size as a power of two; Proxmox chooses 12, which is 4 KiB",
+                )
+                .number(9..=16),
+            compress: declare(section, "compress", AtInstallation)
+                .means("compression; Proxmox chooses `on`")
+                .text(values::one_of(COMPRESSIONS)),
+            checksum: declare(section, "checksum", AtInstallation)
+                .means("checksum algorithm; Proxmox chooses `on`")
+                .text(values::one_of(CHECKSUMS)),
+            copies: declare(section, "copies", AtInstallation)
+                .means("copies of each block on each disk; Proxmox chooses 1")
+                .number(1..=3),
+            arc_max_mib: declare(section, "arc_max_mib", AtInstallation)
+                .means(
+                    "MiB of memory for ZFS's cache, the ARC; Proxmox chooses 10 %, and at most 16 \
+                     GiB",
+                )
+                .number(64..=1_048_576),
+        }
     }
 
     pub(crate) fn is_empty(&self) -> bool {

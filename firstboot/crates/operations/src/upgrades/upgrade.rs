@@ -15,7 +15,7 @@ use cias_platform::packages::PENDING_PACKAGE;
 use cias_platform::pmxcfs::cias::LAST_UPGRADE;
 use cias_platform::{Platform, packages, pmxcfs};
 use cias_site::installed::SITE_FILE;
-use cias_site::schema::releases::{keys_newer_than, version_numbers};
+use cias_site::schema::releases::{OLDEST_RELEASE, is_too_old, keys_newer_than, version_numbers};
 use cias_state::role::is_voting;
 use cias_storage::moosefs::key_rounds::{self, is_release_without_key};
 use sha2::{Digest, Sha256};
@@ -144,6 +144,11 @@ fn require_readable_by(site_toml: &str, version: &str) -> Result<()> {
     let Some(release) = version_numbers(version) else {
         return Ok(());
     };
+    if is_too_old(&release) {
+        return Err(ErrorClass::Refused.error(format!(
+            "release {version} may not be able to read {SITE_FILE}: use {OLDEST_RELEASE} or later"
+        )));
+    }
     let keys = keys_newer_than(site_toml, &release)?;
     if keys.is_empty() {
         return Ok(());
@@ -405,10 +410,12 @@ mod tests {
 
     #[test]
     fn no_release_is_installed_that_would_refuse_the_site_file() {
-        let site = "[moosefs]\ngoal = 3\nclosed = false\n";
-        require_readable_by(site, "0.4.0").unwrap();
-        require_readable_by("[moosefs]\ngoal = 3\n", "0.3.0").unwrap();
-        let refusal = require_readable_by(site, "0.3.0");
-        cias_host::testing::assert_fails(refusal, ErrorClass::Refused, "read moosefs.closed in");
+        let site = "[notify]\nmail = 'a'\nfrom = 'a'\n";
+        require_readable_by(site, "0.6.0").unwrap();
+        require_readable_by("[notify]\nmail = 'a'\n", "0.5.0").unwrap();
+        let refusal = require_readable_by(site, "0.5.0");
+        cias_host::testing::assert_fails(refusal, ErrorClass::Refused, "read notify.from in");
+        let refusal = require_readable_by("", "0.4.0");
+        cias_host::testing::assert_fails(refusal, ErrorClass::Refused, "use 0.5.0 or later");
     }
 }

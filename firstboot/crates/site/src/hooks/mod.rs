@@ -7,7 +7,8 @@ mod tests;
 use serde::{Deserialize, Serialize};
 
 use crate::reader::TableReader;
-use crate::shown::Disclosure;
+use crate::schema::Effect::{AtNextUse, AtOnce};
+use crate::schema::declare;
 use crate::values::{self, Validated};
 pub use embed::EmbeddedFiles;
 
@@ -91,29 +92,42 @@ pub(crate) fn read(root: &TableReader) -> Vec<Hook> {
                 "rename one of them",
             );
         }
+        section.finish();
         hooks.push(hook);
     }
     hooks
 }
 
 fn read_hook(section: &TableReader) -> Hook {
-    let name = section.required("name", "a name such as \"zfs-pool\"", values::dns_label);
-    let once_per = section.required("once_per", "one of: node, cluster", HookScope::parse);
-    let script = section.required("script", WANTED_PATH, relative_path);
-    let files = section.text_list("files", Disclosure::Value, relative_path);
-    let hook = Hook {
-        name: name.unwrap_or_default(),
-        once_per: once_per.unwrap_or(HookScope::Node),
-        script: script.unwrap_or_default(),
-        files: files.unwrap_or_default(),
-        nodes: section.number_or_default("nodes", 1..=MAX_AWAITED_NODES),
-        minutes: section.number_or_default("minutes", 1..=MAX_HOOK_MINUTES),
-        embedded: section
-            .text_showing("embedded", Disclosure::Nothing, EmbeddedFiles::decode)
+    Hook {
+        name: declare(section, "name", AtOnce)
+            .means("names the [hook](../how-to/run-hooks.md); under a new name it runs again")
+            .required("a name such as \"zfs-pool\"", values::dns_label)
             .unwrap_or_default(),
-    };
-    section.finish();
-    hook
+        once_per: declare(section, "once_per", AtOnce)
+            .means("whether every node runs the script, or only the Master")
+            .required("one of: node, cluster", HookScope::parse)
+            .unwrap_or(HookScope::Node),
+        script: declare(section, "script", AtNextUse)
+            .means("the script, which runs as root")
+            .required(WANTED_PATH, relative_path)
+            .unwrap_or_default(),
+        files: declare(section, "files", AtNextUse)
+            .means("further files that the script needs")
+            .list(relative_path),
+        nodes: declare(section, "nodes", AtOnce)
+            .means("how many nodes must be set up and online before the script runs")
+            .number_or(1, 1..=MAX_AWAITED_NODES),
+        minutes: declare(section, "minutes", AtNextUse)
+            .means("the script's time limit")
+            .number_or(30, 1..=MAX_HOOK_MINUTES),
+        embedded: declare(section, "embedded", AtNextUse)
+            .means("the content of the script and the files, in the nodes' copy of the site file")
+            .with_caveat("for a hook that has already run only with `cias hook run NAME`")
+            .reported_as("hook.embedded")
+            .confidential_text(EmbeddedFiles::decode)
+            .unwrap_or_default(),
+    }
 }
 
 /// A path that stays below its directory, both on the workstation and on a node.

@@ -2,9 +2,9 @@
 
 use std::net::Ipv4Addr;
 
-use super::{number_or, string_or};
 use crate::reader::TableReader;
-use crate::shown::Disclosure;
+use crate::schema::Effect::{self, AtInstallation, AtJoin, AtNextUse, AtOnce, Never};
+use crate::schema::declare;
 use crate::zfs_pool::PoolLayout;
 use crate::{
     AddressRange, DataFilesystem, DiskFilter, DisksConfig, InstallConfig, MachineEntry, NasConfig,
@@ -19,14 +19,28 @@ const RANGE_NAME_PATTERN: &str = "pve{pos}";
 
 pub(super) fn nodes(section: &TableReader) -> NodesConfig {
     let mut nodes = NodesConfig {
-        addresses: section.text("addresses", AddressRange::parse),
-        first_number: section
-            .number("first_number", 0..=9999)
-            .and_then(|number| u16::try_from(number).ok()),
-        rows: section.text_or_default("rows", values::octet_range(0)),
-        positions: section.text_or_default("positions", values::octet_range(1)),
-        name_pattern: section.text_or_default("name_pattern", values::name_pattern),
-        machine: section.sections("machine").iter().map(machine).collect(),
+        addresses: declare(section, "addresses", AtJoin)
+            .means(
+                "the [addresses of all nodes](../how-to/name-servers.md), in place of `rows`, \
+                 `positions` and `network.founder`; only its end can change later",
+            )
+            .text(AddressRange::parse),
+        first_number: declare(section, "first_number", AtJoin)
+            .means("the number in the name of the first address of `addresses`; by default 1")
+            .number(0..=9999),
+        rows: declare(section, "rows", AtJoin)
+            .means(
+                "the rows from which addresses are assigned, as 10.254.ROW.POSITION; all must be \
+                 inside the LAN",
+            )
+            .text_or("1..5", values::octet_range(0)),
+        positions: declare(section, "positions", AtJoin)
+            .means("the positions in each row")
+            .text_or("1..99", values::octet_range(1)),
+        name_pattern: declare(section, "name_pattern", AtJoin)
+            .means("pattern for the nodes' host names; with `addresses` the default is `pve{pos}`")
+            .text_or("pve-{rack}-{row}-{pos}", values::name_pattern),
+        machine: section.read_sections("machine", machine),
     };
 
     if let Some(range) = nodes.addresses {
@@ -52,38 +66,52 @@ pub(super) fn nodes(section: &TableReader) -> NodesConfig {
             "set that key too; without a range, {pos} is the last number of the address",
         );
     }
-    section.finish();
     nodes
 }
 
 fn machine(section: &TableReader) -> MachineEntry {
     let install = section.section("install");
     let machine = MachineEntry {
-        mac: section.text("mac", values::mac),
-        serial: section.text("serial", values::serial),
-        name: section.text("name", values::node_name),
-        rack: section.text("rack", values::dns_label),
-        position: section.text("position", values::position),
-        address: section.text("address", values::address),
-        priority: section
-            .number("priority", 0..=100)
-            .and_then(|number| u8::try_from(number).ok()),
-        disk: install
-            .has("disk")
-            .then(|| disk_filter(&install.section("disk"))),
-        ports: ports::read_for_server(&section.section("ports")),
+        mac: declare(section, "mac", AtOnce)
+            .means("identifies the server by the MAC address of one of its NICs")
+            .text(values::mac),
+        serial: declare(section, "serial", AtOnce)
+            .means("identifies the server by its serial number")
+            .text(values::serial),
+        name: declare(section, "name", AtNextUse)
+            .means("the server's host name, instead of one from the pattern")
+            .text(values::node_name),
+        rack: declare(section, "rack", AtNextUse)
+            .means("the server's rack, if it differs from `site.rack`")
+            .text(values::dns_label),
+        position: declare(section, "position", AtNextUse)
+            .means("a row and position reserved for this server")
+            .text(values::position),
+        address: declare(section, "address", AtNextUse)
+            .means("the server's address, instead of a position")
+            .with_example("10.254.2.7")
+            .text(values::address),
+        priority: declare(section, "priority", AtOnce)
+            .means("the server's priority to become Master; 0 means never")
+            .number(0..=100),
+        disk: {
+            let filter = install.read_section("disk", |it| disk_filter(it, AtNextUse));
+            install.has("disk").then_some(filter)
+        },
+        ports: section.read_section("ports", ports::read_for_server),
     };
     install.finish();
 
     if !section.has("mac") && !section.has("serial") {
         section.report_missing("mac", "mac or serial, so that the entry matches a server");
     }
-    section.finish();
     machine
 }
 
 pub(super) fn install(section: &TableReader) -> InstallConfig {
-    let accepted = section.flag("accept_eula");
+    let accepted = declare(section, "accept_eula", AtInstallation)
+        .means("whether you accept the licence of Proxmox VE")
+        .flag();
     let wanted = "true, once you have read and accepted the licence of Proxmox VE";
     if accepted == Some(false) {
         section.report("accept_eula", "false", wanted);
@@ -93,50 +121,94 @@ pub(super) fn install(section: &TableReader) -> InstallConfig {
 
     // Proxmox's installer accepts only whole GiB (docs/dev/facts.md 2).
     let sizes = [
-        ("hdsize", 8),
-        ("swapsize", 0),
-        ("maxroot", 2),
-        ("minfree", 0),
-        ("maxvz", 0),
+        (
+            "hdsize",
+            8,
+            "GiB of the system disk that the installer uses; by default all",
+        ),
+        ("swapsize", 0, "GiB of swap; on Proxmox VE 9, 0 means none"),
+        ("maxroot", 2, "maximum size of the root file system in GiB"),
+        ("minfree", 0, "GiB left free in the volume group"),
+        (
+            "maxvz",
+            0,
+            "maximum size of the data volume in GiB; on Proxmox VE 9 that is the thin pool of \
+             `local-lvm`, and 0 means none",
+        ),
     ];
-    let sizes = sizes.into_iter().filter_map(|(name, min_gib)| {
-        section
-            .number(name, min_gib..=MAX_DISK_GIB)
-            .map(|gib| (name.to_owned(), number_or(Some(gib), 0)))
+    let sizes = sizes.into_iter().filter_map(|(name, min_gib, meaning)| {
+        let gib = declare(section, name, AtInstallation)
+            .means(meaning)
+            .reported_as("install.sizes")
+            .number(min_gib..=MAX_DISK_GIB)?;
+        Some((name.to_owned(), gib))
     });
 
-    let install = InstallConfig {
+    InstallConfig {
         accept_eula: accepted == Some(true),
         sizes: sizes.collect(),
-        filesystem: section.text_or_default("filesystem", SystemFilesystem::parse),
-        disk: disk_filter(&section.section("disk")),
-        countdown: section.number_or_default("countdown", 0..=600),
-        power_off: section.flag_or_default("power_off"),
-        zfs: ZfsOptions::read(&section.section("zfs")),
-    };
-    section.finish();
-    install
+        filesystem: declare(section, "filesystem", AtInstallation)
+            .means(
+                "file system of the system disk. Proxmox VE 9 gets ext4 in place of ext3, and can \
+                 have [ZFS on one disk or on a mirror of two](../how-to/install-on-zfs.md)",
+            )
+            .text_or("ext4", SystemFilesystem::parse),
+        disk: section.read_section("disk", |it| disk_filter(it, AtInstallation)),
+        countdown: declare(section, "countdown", AtInstallation)
+            .means("seconds during which a key press cancels the installation")
+            .number_or(10, 0..=600),
+        power_off: declare(section, "power_off", AtInstallation)
+            .means("whether a server powers off after its installation, instead of rebooting")
+            .flag_or(false),
+        zfs: section.read_section("zfs", ZfsOptions::read),
+    }
 }
 
-fn disk_filter(section: &TableReader) -> DiskFilter {
-    let gib = |key| {
-        section
-            .number(key, 1..=MAX_DISK_GIB)
-            .map(|gib| number_or(Some(gib), 0))
-    };
+/// Reads `[install.disk]`, of the site or of one server.
+fn disk_filter(section: &TableReader, effect: Effect) -> DiskFilter {
     let filter = DiskFilter {
-        path: section.text("path", values::disk_path),
-        serial: section.text("serial", values::single_line),
-        wwn: section.text("wwn", values::world_wide_name),
-        model: section.text("model", values::single_line),
-        id_serial: section.text("id_serial", values::single_line),
-        min_gib: gib("min_gib"),
-        max_gib: gib("max_gib"),
-        pick: section.text("pick", values::one_of(&["smallest", "largest", "first"])),
-        erase_data: section.flag("erase_data").unwrap_or_default(),
-        second_path: section.text("second_path", values::disk_path),
-        second_serial: section.text("second_serial", values::single_line),
-        second_wwn: section.text("second_wwn", values::world_wide_name),
+        path: declare(section, "path", effect)
+            .means(
+                "path of the system disk, with `*` and `?` as wildcards; together, the keys of \
+                 this section must leave exactly one disk, or two for a mirror",
+            )
+            .text(values::disk_path),
+        serial: declare(section, "serial", effect)
+            .means("serial number of the system disk")
+            .text(values::single_line),
+        wwn: declare(section, "wwn", effect)
+            .means("world wide name of the system disk")
+            .text(values::world_wide_name),
+        model: declare(section, "model", effect)
+            .means("model of the system disk; `*` and `?` are wildcards")
+            .text(values::single_line),
+        id_serial: declare(section, "id_serial", effect)
+            .means("udev's `ID_SERIAL` of the system disk, with the same wildcards")
+            .text(values::single_line),
+        min_gib: declare(section, "min_gib", effect)
+            .means("minimum size in GiB")
+            .number(1..=MAX_DISK_GIB),
+        max_gib: declare(section, "max_gib", effect)
+            .means("maximum size in GiB")
+            .number(1..=MAX_DISK_GIB),
+        pick: declare(section, "pick", effect)
+            .means("which disk to use if several match; `init` writes \"smallest\"")
+            .text(values::one_of(&["smallest", "largest", "first"])),
+        erase_data: declare(section, "erase_data", effect)
+            .means(
+                "whether the system disk is erased even if it holds data, guests' volumes or an \
+                 unknown system; data disks of CIAS stay protected",
+            )
+            .flag_or(false),
+        second_path: declare(section, "second_path", effect)
+            .means("`path` of the other disk of a mirror")
+            .text(values::disk_path),
+        second_serial: declare(section, "second_serial", effect)
+            .means("`serial` of the other disk of a mirror")
+            .text(values::single_line),
+        second_wwn: declare(section, "second_wwn", effect)
+            .means("`wwn` of the other disk of a mirror")
+            .text(values::world_wide_name),
     };
 
     if let (Some(min), Some(max)) = (filter.min_gib, filter.max_gib)
@@ -148,30 +220,60 @@ fn disk_filter(section: &TableReader) -> DiskFilter {
             format!("at least min_gib, which is {min}"),
         );
     }
-    section.finish();
     filter
 }
 
 pub(super) fn disks(section: &TableReader) -> DisksConfig {
-    let enable = section.flag_or_default("enable");
-    let filesystem = section.text_or_default("filesystem", values::one_of(&["ext3", "ext4"]));
+    let enable = declare(section, "enable", AtOnce)
+        .means("whether nodes format and mount data disks; `false` leaves them untouched")
+        .flag_or(true);
+    let filesystem = declare(section, "filesystem", AtNextUse)
+        .means("file system of new data disks; on Proxmox VE 9, one above 16 TiB always gets ext4")
+        .text_or("ext3", values::one_of(&["ext3", "ext4"]));
     let disks = DisksConfig {
         enable,
         filesystem: match filesystem.as_str() {
             "ext4" => DataFilesystem::Ext4,
             _ => DataFilesystem::Ext3,
         },
-        first_setup_only: section.flag_or_default("first_setup_only"),
-        wipe: section.text_or_default("wipe", values::one_of(&["blank", "foreign", "all"])),
-        models: section
-            .text_list("match", Disclosure::Value, values::single_line)
-            .unwrap_or_default(),
-        inode_ratio: section.number_or_default("inode_ratio", 65536..=67_108_864),
-        journal_mib: section.number_or_default("journal_mib", 4..=1024),
-        system_volume_gib: section
-            .number("system_volume_gib", SYSTEM_VOLUME_GIB)
-            .map(|gib| number_or(Some(gib), 0)),
-        zfs_pool: section.text("zfs_pool", PoolLayout::parse),
+        first_setup_only: declare(section, "first_setup_only", AtOnce)
+            .means(
+                "whether only a server's first setup formats disks, so that a later one waits for \
+                 `cias disk add`",
+            )
+            .flag_or(true),
+        wipe: declare(section, "wipe", AtOnce)
+            .means(
+                "which data disks may be formatted: only blank ones, also those with foreign data, \
+                 or also inactive members of arrays and volume groups",
+            )
+            .text_or("blank", values::one_of(&["blank", "foreign", "all"])),
+        models: declare(section, "match", AtOnce)
+            .means(
+                "one or more models to use as data disks, with `*` and `?` as wildcards; by \
+                 default all",
+            )
+            .reported_as("disks.models")
+            .not_empty("name at least one model, or remove the key to use all disks")
+            .list(values::single_line),
+        inode_ratio: declare(section, "inode_ratio", AtNextUse)
+            .means("bytes per inode")
+            .number_or(4_194_304, 65536..=67_108_864),
+        journal_mib: declare(section, "journal_mib", AtNextUse)
+            .means("maximum size of the file system's journal in MiB")
+            .number_or(64, 4..=1024),
+        system_volume_gib: declare(section, "system_volume_gib", AtInstallation)
+            .means(
+                "GiB of each system disk that serve as a data disk, so that servers with one disk \
+                 have shared storage; by default none",
+            )
+            .number(SYSTEM_VOLUME_GIB),
+        zfs_pool: declare(section, "zfs_pool", Never)
+            .means(
+                "layout of the [ZFS pool](../how-to/use-zfs.md) that each node makes of its data \
+                 disks; by default none",
+            )
+            .text(PoolLayout::parse),
     };
 
     if !enable && disks.system_volume_gib.is_some() {
@@ -181,25 +283,33 @@ pub(super) fn disks(section: &TableReader) -> DisksConfig {
             "remove one of the two keys",
         );
     }
-    if section.list_length("match") == Some(0) {
-        section.report_problem(
-            "match",
-            "the list is empty",
-            "name at least one model, or remove the key to use all disks",
-        );
-    }
-    section.finish();
     disks
 }
 
 /// Reads one storage server; `rack` is the default.
 pub(super) fn nas(section: &TableReader, rack: &str) -> NasConfig {
-    let position = section.text("position", values::position);
-    let rack = string_or(section.text("rack", values::dns_label), rack);
-    let mut name = section.text("name", values::dns_label);
-    let mut address = section.text("address", values::address);
+    let position = declare(section, "position", AtOnce)
+        .means("the NAS's row and position, from which its name and address are derived")
+        .text(values::position);
+    let own_rack = declare(section, "rack", AtOnce)
+        .means("the NAS's rack, which becomes part of its name; by default `site.rack`")
+        .text(values::dns_label);
+    let mut name = declare(section, "name", AtOnce)
+        .means(
+            "host name of the NAS, which must export a directory of that name by NFS; by default \
+             `nas-RACK-ROW-POSITION`",
+        )
+        .text(values::dns_label);
+    let mut address = declare(section, "address", AtOnce)
+        .means(
+            "by default 10.253.ROW.POSITION. If the LAN contains 10.253.0.0/16, the address must \
+             have that form, with a row from 1 to 5 and a position from 1 to 99",
+        )
+        .with_example("10.253.1.1")
+        .text(values::address);
 
     if let Some(at @ (row, pos)) = position {
+        let rack = own_rack.as_deref().unwrap_or(rack);
         name = name.or_else(|| Some(format!("nas-{rack}-{row}-{pos}")));
         address = address.or_else(|| Some(NasConfig::address_of(at)));
     } else if !section.has("position") {
@@ -210,19 +320,19 @@ pub(super) fn nas(section: &TableReader, rack: &str) -> NasConfig {
         }
     }
 
-    let content = section.list_or_default("content", values::one_of(NasConfig::CONTENT_TYPES));
-    if section.list_length("content") == Some(0) {
-        section.report_problem(
-            "content",
-            "the list is empty",
-            "name at least one kind of content",
-        );
-    }
-    section.finish();
-
+    let all_content = NasConfig::CONTENT_TYPES.iter().map(ToString::to_string);
     NasConfig {
         name: name.unwrap_or_default(),
         address: address.unwrap_or(Ipv4Addr::UNSPECIFIED),
-        content,
+        content: declare(section, "content", AtOnce)
+            .means(
+                "what is stored on the NAS. Guests' disks never are, because the guests would stop \
+                 when the NAS does",
+            )
+            .not_empty("name at least one kind of content")
+            .list_or(
+                all_content.collect(),
+                values::one_of(NasConfig::CONTENT_TYPES),
+            ),
     }
 }

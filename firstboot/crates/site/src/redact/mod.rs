@@ -12,6 +12,7 @@ use self::filter::MIN_SECRET_LENGTH;
 pub use self::filter::SecretFilter;
 use crate::Site;
 use crate::schema::SITE_KEYS;
+use crate::secrets::SecretValues;
 
 /// The text that replaces a secret.
 pub const REDACTED: &str = "[redacted]";
@@ -35,28 +36,7 @@ pub fn looks_like_key_material(word: &str) -> bool {
 
 /// The secrets that the site file holds, for a [`SecretFilter`].
 pub fn secret_values(site: &Site) -> Vec<String> {
-    let secrets = &site.secrets;
-    let mut all: Vec<String> = vec![
-        secrets.key.clone(),
-        secrets.join_key.clone(),
-        secrets.enrol_host_key.clone(),
-        secrets.vrrp_password.clone(),
-        site.site.root_password_hash.clone(),
-    ];
-    all.extend(secrets.relay_password.clone());
-    all.extend(secrets.disk_key.clone());
-    all.extend(secrets.storage.values().map(|it| it.value.clone()));
-    all.extend(secrets.api_user.values().cloned());
-    all.extend(secrets.gateway_password_hash.clone());
-    all.extend(
-        site.notify
-            .webhook
-            .iter()
-            .filter_map(|url| secret_part_of_url(url)),
-    );
-    let download = site.gateway.as_ref().and_then(|it| it.download.as_ref());
-    all.extend(download.and_then(|it| secret_part_of_url(&it.url)));
-    all
+    SecretValues::of(site).hidden
 }
 
 /// The part of a URL that may be secret: all after the host, and the host, too, if that is very

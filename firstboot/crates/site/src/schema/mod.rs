@@ -1,15 +1,27 @@
-//! The declaration of each site key: its meaning, default, secrecy, and effect on a running
-//! cluster. The parser, the redaction of secrets, `cias site apply` and the reference all read it.
+//! What is known of each site key: its meaning, default, secrecy, and effect on a running cluster.
+//! The redaction of secrets, `cias site apply` and the reference all take it from here.
 
-mod declarations;
+mod declaration;
 pub mod releases;
 #[cfg(test)]
 mod tests;
-pub mod widened;
 
-use std::fmt;
+use std::cell::RefCell;
+use std::sync::LazyLock;
 
-pub use declarations::SITE_KEYS;
+pub(crate) use declaration::{Declaration, declare};
+
+use crate::findings::Findings;
+use crate::read;
+use crate::reader::TableReader;
+
+/// Every key, in the order in which it is read. Each is declared where it is read, so reading an
+/// empty file finds them all. No reader may use this list: it would wait for itself.
+pub static SITE_KEYS: LazyLock<Vec<SiteKey>> = LazyLock::new(|| {
+    let keys = RefCell::default();
+    read::site(&TableReader::listing(&keys, &Findings::new("", "")), None);
+    keys.into_inner()
+});
 
 /// One key of the site file.
 #[derive(Clone, Copy, Debug)]
@@ -19,17 +31,17 @@ pub struct SiteKey {
     pub effect: Effect,
     /// For the reference, in Markdown.
     pub meaning: &'static str,
-    /// The value in a file that sets only the required keys. If other keys change it, the meaning
-    /// says how.
-    pub default: Option<DefaultValue>,
+    /// The value in a file that sets only the required keys, as TOML. If other keys change it, the
+    /// meaning says how.
+    pub default: Option<&'static str>,
     pub is_secret: bool,
-    /// The first release that knows the key, unless all do. Older nodes refuse it.
+    /// The first release that knows the key, unless [`releases::OLDEST_RELEASE`] does.
     pub first_release: Option<&'static str>,
     /// Replaces the validator's general example in the reference.
     pub example: Option<&'static str>,
     /// A warning of `cias site apply`, which completes "KEY takes effect".
     pub caveat: Option<&'static str>,
-    own_change_name: Option<&'static str>,
+    change_name: &'static str,
 }
 
 /// When a changed key takes effect on a running cluster.
@@ -72,42 +84,6 @@ impl Effect {
     }
 }
 
-/// A default as the user would write it.
-#[derive(Clone, Copy, Debug)]
-pub enum DefaultValue {
-    Text(&'static str),
-    Number(i64),
-    Flag(bool),
-    List(&'static [&'static str]),
-}
-
-impl fmt::Display for DefaultValue {
-    /// Writes the value as TOML.
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Text(text) => write!(out, "{text:?}"),
-            Self::Number(number) => write!(out, "{number}"),
-            Self::Flag(flag) => write!(out, "{flag}"),
-            Self::List(items) => write!(out, "{items:?}"),
-        }
-    }
-}
-
-/// Declares a key. The effect has no default, so that nobody can forget to decide it.
-const fn key(path: &'static str, effect: Effect, meaning: &'static str) -> SiteKey {
-    SiteKey {
-        path,
-        effect,
-        meaning,
-        default: None,
-        is_secret: false,
-        first_release: None,
-        example: None,
-        caveat: None,
-        own_change_name: None,
-    }
-}
-
 impl SiteKey {
     pub fn find(path: &str) -> Option<&'static Self> {
         SITE_KEYS.iter().find(|key| key.path == path)
@@ -124,41 +100,8 @@ impl SiteKey {
     }
 
     /// The name under which nodes report a change of this key to each other: the section and the
-    /// field of a serialised site. Usually these are the first two parts of the path.
+    /// field of a serialised site.
     pub fn change_name(&self) -> &'static str {
-        let second_dot = self.path.match_indices('.').nth(1);
-        let usual = second_dot.map_or(self.path, |(end, _)| &self.path[..end]);
-        self.own_change_name.unwrap_or(usual)
-    }
-
-    const fn with_default(mut self, value: DefaultValue) -> Self {
-        self.default = Some(value);
-        self
-    }
-
-    const fn secret(mut self) -> Self {
-        self.is_secret = true;
-        self
-    }
-
-    const fn since(mut self, release: &'static str) -> Self {
-        self.first_release = Some(release);
-        self
-    }
-
-    const fn with_example(mut self, example: &'static str) -> Self {
-        self.example = Some(example);
-        self
-    }
-
-    const fn with_caveat(mut self, caveat: &'static str) -> Self {
-        self.caveat = Some(caveat);
-        self
-    }
-
-    /// Sets the [`Self::change_name`] of a key whose field has another name.
-    const fn reported_as(mut self, name: &'static str) -> Self {
-        self.own_change_name = Some(name);
-        self
+        self.change_name
     }
 }

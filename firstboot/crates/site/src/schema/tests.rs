@@ -1,3 +1,5 @@
+use std::collections::BTreeSet;
+
 use toml_edit::DocumentMut;
 
 use super::*;
@@ -22,17 +24,26 @@ fn with_key(text: &str, key: &SiteKey, value: &str) -> String {
 fn site_with_arrays() -> String {
     example()
         + "[[nas]]\nposition = '1-1'\n[[nodes.machine]]\nserial = 'A'\n"
+        + "[nodes.machine.install.disk]\n"
         + "[[hook]]\nname = 'a'\nonce_per = 'node'\nscript = 'a'\n"
         + "[[networks]]\nname = 'a'\nports = ['ixgbe']\ncarries = ['guests']\n"
+}
+
+#[test]
+fn each_key_is_declared_once_and_with_its_meaning() {
+    let mut paths = BTreeSet::new();
+    for key in &*SITE_KEYS {
+        assert!(paths.insert(key.path) && !key.meaning.is_empty(), "{key:?}");
+    }
 }
 
 #[test]
 fn writing_a_declared_default_changes_nothing() {
     let json = |text: &str| serde_json::to_value(from_text(text).unwrap()).unwrap();
     let site = site_with_arrays();
-    for key in SITE_KEYS {
+    for key in &*SITE_KEYS {
         if let Some(default) = key.default {
-            let explicit = with_key(&site, key, &default.to_string());
+            let explicit = with_key(&site, key, default);
             assert_eq!(json(&explicit), json(&site), "{}", key.path);
         }
     }
@@ -58,7 +69,7 @@ fn keys_that_are_reported_under_one_name_are_applied_alike() {
         Effect::AtNextUse => (Effect::AtOnce, key.caveat),
         effect => (effect, key.caveat),
     };
-    for key in SITE_KEYS {
+    for key in &*SITE_KEYS {
         let first = SiteKey::find_by_change_name(key.change_name()).unwrap();
         assert_eq!(treatment(key), treatment(first), "{}", key.path);
     }

@@ -10,7 +10,12 @@ use serde::Serialize;
 pub use types::{PVE3_STORAGE_TYPES, PVE9_STORAGE_TYPES, StorageType};
 
 use crate::reader::TableReader;
+use crate::schema::Effect::AtOnce;
+use crate::schema::declare;
 use crate::values::{self, Validated, accept_if};
+
+const STORAGE_CAVEAT: &str =
+    "unless `cias status` on the Master warns of it, and a removed entry's storage stays defined";
 
 #[derive(Clone, Debug, Serialize)]
 pub struct StorageConfig {
@@ -60,8 +65,17 @@ pub struct StorageSecret {
 }
 
 pub(crate) fn read(section: &TableReader) -> StorageConfig {
-    let name = section.required("name", "the storage's name in Proxmox VE", storage_name);
-    let kind = section.required("type", "a type such as nfs, cifs or pbs", storage_type);
+    let name = declare(section, "name", AtOnce)
+        .means("the storage's name in Proxmox VE")
+        .with_caveat(STORAGE_CAVEAT)
+        .required("the storage's name in Proxmox VE", storage_name);
+    let kind = declare(section, "type", AtOnce)
+        .means(
+            "its type. All other keys of the table are [options of \
+             `pvesm`](../how-to/add-external-storage.md)",
+        )
+        .with_caveat(STORAGE_CAVEAT)
+        .required("a type such as nfs, cifs or pbs", storage_type);
     let mut storage = StorageConfig {
         name: name.unwrap_or_default(),
         kind: kind.map_or("", |kind| kind.name).to_owned(),
@@ -108,21 +122,30 @@ pub(crate) fn read(section: &TableReader) -> StorageConfig {
 pub(crate) fn read_secrets(secrets: &TableReader) -> BTreeMap<String, StorageSecret> {
     let mut all = BTreeMap::new();
     for section in secrets.rows("storage") {
-        let name = section.required("name", "the name of a [[storage]]", storage_name);
+        let name = declare(&section, "name", AtOnce)
+            .means("the `[[storage]]` that this secret belongs to")
+            .required("the name of a [[storage]]", storage_name);
         let wanted = "the storage's password, or a keyring for Ceph";
-        let has_password = section.has("password");
-        let (option, value) = if section.has("keyring") {
-            if has_password {
-                section.report_problem(
-                    "keyring",
-                    "both password and keyring are set",
-                    "remove one of them",
-                );
-            }
-            ("keyring", section.secret("keyring", wanted, keyring))
+        if section.has("password") && section.has("keyring") {
+            section.report_problem(
+                "keyring",
+                "both password and keyring are set",
+                "remove one of them",
+            );
+        }
+        let keyring = declare(&section, "keyring", AtOnce)
+            .means("key for an external Ceph cluster")
+            .optional_secret(wanted, keyring);
+        let option = if keyring.is_some() {
+            "keyring"
         } else {
-            ("password", section.secret("password", wanted, password))
+            "password"
         };
+        let value = keyring.unwrap_or_else(|| {
+            declare(&section, "password", AtOnce)
+                .means("password of a storage of type cifs, pbs or esxi")
+                .secret(wanted, password)
+        });
         section.finish();
 
         let Some(name) = name else { continue };
@@ -133,7 +156,6 @@ pub(crate) fn read_secrets(secrets: &TableReader) -> BTreeMap<String, StorageSec
                 "remove one of them",
             );
         }
-        let value = value.unwrap_or_default();
         all.insert(name, StorageSecret { option, value });
     }
     all
