@@ -1,35 +1,12 @@
-//! Checks the table of programs, and the scripts against it.
+//! Checks the target's scripts against their table of programs.
 
 use std::collections::BTreeSet;
 
 use cias_host::runner::Command;
 use cias_host::runner::table::check_command;
-use cias_platform::programs::{NODE_PROGRAMS, SCRIPT_PROGRAMS, pve9_own_programs};
+use cias_platform::programs::script_programs;
 
 use crate::shell;
-
-#[test]
-fn every_program_has_a_version_and_a_source_for_its_options() {
-    let pve9_programs = pve9_own_programs();
-    for row in NODE_PROGRAMS
-        .iter()
-        .chain(SCRIPT_PROGRAMS)
-        .chain(&pve9_programs)
-    {
-        assert!(
-            !row.version.is_empty() && !row.source.is_empty(),
-            "{}",
-            row.program
-        );
-        assert!(
-            row.values
-                .iter()
-                .all(|(option, _)| row.options.contains(option)),
-            "{}",
-            row.program
-        );
-    }
-}
 
 /// The programs of CIAS and of Proxmox's installer, which the table does not list.
 const UNLISTED_PROGRAMS: [&str; 4] = [
@@ -41,6 +18,7 @@ const UNLISTED_PROGRAMS: [&str; 4] = [
 
 #[test]
 fn scripts_of_the_target_start_just_what_the_table_lists() {
+    let table = script_programs();
     let mut called = BTreeSet::from(["bash".to_owned()]);
     for script in shell::target_scripts() {
         for argv in shell::commands_in_file(&script) {
@@ -51,15 +29,11 @@ fn scripts_of_the_target_start_just_what_the_table_lists() {
             {
                 continue;
             }
-            check_command(SCRIPT_PROGRAMS, &call)
-                .unwrap_or_else(|error| panic!("{script}: {error}"));
+            check_command(&table, &call).unwrap_or_else(|error| panic!("{script}: {error}"));
             called.insert(call.program().to_owned());
         }
     }
 
-    let listed: BTreeSet<String> = SCRIPT_PROGRAMS
-        .iter()
-        .map(|row| row.program.to_owned())
-        .collect();
+    let listed: BTreeSet<String> = table.iter().map(|row| row.program.to_owned()).collect();
     assert_eq!(called, listed);
 }

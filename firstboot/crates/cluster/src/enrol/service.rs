@@ -4,9 +4,6 @@
 //! Whoever holds the join key can do what `cias enrol serve` does for it, and nothing else: no
 //! shell, no terminal, no forwarding. The system's sshd knows nothing of that key.
 
-#[cfg(test)]
-mod keywords;
-
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
@@ -177,9 +174,10 @@ fn render_files(
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
     use std::os::unix::fs::PermissionsExt;
 
-    use cias_host::testing::Tree;
+    use cias_host::testing::{Tree, word_rows};
     use cias_platform::programs::Fake;
     use cias_site::testing::example_site;
 
@@ -198,25 +196,13 @@ mod tests {
     fn every_keyword_is_one_of_the_targets_and_each_is_used() {
         let items = render_files(&Sysroot::default(), &site(), LISTEN, FORCED_COMMAND).unwrap();
         let config = &items[2].text;
-        let used: Vec<&str> = config
+        let used: BTreeSet<&str> = config
             .lines()
             .filter(|line| !line.starts_with('#'))
             .map(|line| line.split(' ').next().unwrap())
             .collect();
-        for keyword in &used {
-            assert!(
-                keywords::ALLOWED_KEYWORDS
-                    .iter()
-                    .any(|(allowed, _)| allowed == keyword),
-                "{keyword}"
-            );
-        }
-        for (keyword, _) in keywords::ALLOWED_KEYWORDS {
-            assert!(
-                used.contains(keyword),
-                "{keyword} is in the table and not used"
-            );
-        }
+        let allowed = word_rows::<1>(include_str!("sshd_keywords.txt"));
+        assert_eq!(used, allowed.into_iter().flatten().collect());
         assert!(
             config.contains("\nListenAddress 10.254.0.254\n") && config.contains("\nPort 7322\n")
         );

@@ -37,23 +37,9 @@ pub struct TestPrograms;
 #[cfg(test)]
 impl ProgramTable for TestPrograms {
     fn rows() -> &'static [table::ProgramSpec] {
-        const ROWS: &[table::ProgramSpec] = &[
-            test_row("ethtool", &["-P"]),
-            test_row("modprobe", &["-q", "-r"]),
-        ];
-        ROWS
-    }
-}
-
-#[cfg(test)]
-const fn test_row(program: &'static str, options: &'static [&'static str]) -> table::ProgramSpec {
-    table::ProgramSpec {
-        program,
-        package: "",
-        version: "",
-        options,
-        values: &[],
-        source: "",
+        const TEXT: &str = "ethtool\n -P\nmodprobe\n -q -r";
+        static ROWS: std::sync::OnceLock<Vec<table::ProgramSpec>> = std::sync::OnceLock::new();
+        ROWS.get_or_init(|| table::parse(TEXT))
     }
 }
 

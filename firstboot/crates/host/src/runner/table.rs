@@ -6,7 +6,7 @@ use anyhow::Result;
 use crate::runner::Command;
 
 /// One program of the target.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct ProgramSpec {
     /// The name, without a directory.
     pub program: &'static str,
@@ -16,21 +16,63 @@ pub struct ProgramSpec {
     pub version: &'static str,
     /// The options that may be used, such as `-x` and `--long`. For a program with subcommands
     /// these are listed too, and each call must have one.
-    pub options: &'static [&'static str],
+    pub options: Vec<&'static str>,
     /// The values that an option may have, alone or joined by commas, each without what follows
     /// `=`. Options that are not listed take values that depend on no version, such as a path or a
     /// number.
-    pub values: &'static [(&'static str, &'static [&'static str])],
+    pub values: Vec<(&'static str, &'static str)>,
     /// The source that shows that this version has these options; docs/dev/target.md says how
     /// sources are written.
     pub source: &'static str,
+}
+
+/// Reads a table in the format that `programs/pve3.txt` of `cias-platform` describes. The tables are
+/// compiled in, so a test looks for missing fields.
+pub fn parse(text: &'static str) -> Vec<ProgramSpec> {
+    let mut rows: Vec<ProgramSpec> = Vec::new();
+    for line in text.lines() {
+        if line.is_empty() || line.starts_with('#') {
+            continue;
+        }
+        match rows.last_mut() {
+            Some(row) if line.starts_with(' ') => row.add_options(line),
+            _ => rows.push(ProgramSpec::from_heading(line)),
+        }
+    }
+    rows
+}
+
+impl ProgramSpec {
+    fn from_heading(line: &'static str) -> Self {
+        let (names, source) = line.split_once(": ").unwrap_or((line, ""));
+        let mut names = names.splitn(3, ' ');
+        Self {
+            program: names.next().unwrap_or_default(),
+            package: names.next().unwrap_or_default(),
+            version: names.next().unwrap_or_default(),
+            options: Vec::new(),
+            values: Vec::new(),
+            source,
+        }
+    }
+
+    fn add_options(&mut self, line: &'static str) {
+        for word in line.split_whitespace() {
+            if let Some((option, values)) = word.split_once('=') {
+                self.options.push(option);
+                self.values.push((option, values));
+            } else {
+                self.options.push(word);
+            }
+        }
+    }
 }
 
 /// Fails unless `rows` allow `command`. Such an error is a bug in CIAS, not a fault of the machine.
 pub fn check_command(rows: &[ProgramSpec], command: &Command) -> Result<()> {
     let Some(row) = rows.iter().find(|row| row.program == command.program()) else {
         anyhow::bail!(
-            "the program {} is not in the table of what the target has (programs/table.rs)",
+            "the program {} is not in the table of what the target has (programs/*.txt)",
             command.program()
         );
     };
@@ -39,7 +81,7 @@ pub fn check_command(rows: &[ProgramSpec], command: &Command) -> Result<()> {
         let name = arg.split('=').next().unwrap_or(arg);
         if name.starts_with('-') && name.len() > 1 && !row.options.contains(&name) {
             anyhow::bail!(
-                "the option {name} of {} is not in the table of what {} {} has (programs/table.rs)",
+                "the option {name} of {} is not in the table of what {} {} has (programs/*.txt)",
                 row.program,
                 row.package,
                 row.version
@@ -58,7 +100,7 @@ pub fn check_command(rows: &[ProgramSpec], command: &Command) -> Result<()> {
         && !subcommands.any(|subcommand| command.arguments().iter().any(|arg| arg == subcommand))
     {
         anyhow::bail!(
-            "`{}` has no sub-command that is in the table (programs/table.rs)",
+            "`{}` has no sub-command that is in the table (programs/*.txt)",
             command.line()
         );
     }
@@ -77,9 +119,9 @@ fn check_values(row: &ProgramSpec, command: &Command) -> Result<()> {
 
         for part in value.split(',') {
             let word = part.split('=').next().unwrap_or(part);
-            if !allowed.contains(&word) {
+            if !allowed.split(',').any(|value| value == word) {
                 anyhow::bail!(
-                    "the value {word:?} of {name} of {} is not in the table of what {} {} has (programs/table.rs)",
+                    "the value {word:?} of {name} of {} is not in the table of what {} {} has (programs/*.txt)",
                     row.program,
                     row.package,
                     row.version

@@ -22,6 +22,16 @@ pub use tree::Tree;
 
 use crate::outcome::ErrorClass;
 
+/// The rows of a list with `N` words on each line, in which `#` begins a comment.
+pub fn word_rows<const N: usize>(text: &str) -> Vec<[&str; N]> {
+    text.lines()
+        .map(|line| line.split('#').next().unwrap())
+        .map(|line| line.split_whitespace().collect::<Vec<_>>())
+        .filter(|words| !words.is_empty())
+        .map(|words| words.try_into().unwrap())
+        .collect()
+}
+
 /// Asserts that `result` is an error of `class` whose message contains `part`.
 #[track_caller]
 pub fn assert_fails<T>(result: Result<T, anyhow::Error>, class: ErrorClass, part: &str) {

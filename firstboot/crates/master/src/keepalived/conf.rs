@@ -1,7 +1,7 @@
 //! Renders `keepalived.conf` from the site file, and reads values back from it. Does no I/O.
 //!
 //! keepalived 1.2.2 ignores an unknown keyword, and everything after an unknown block
-//! (docs/dev/facts.md 17). So a test checks the rendered file against the table in `keywords.rs`.
+//! (docs/dev/facts.md 17). So a test checks the rendered file against the list in `keywords.txt`.
 
 use std::net::Ipv4Addr;
 
@@ -160,7 +160,7 @@ mod tests {
     use cias_site::from_text;
     use cias_site::testing::{example, example_site, example_with};
 
-    use super::super::keywords::KNOWN_KEYWORDS;
+    use super::super::keywords::known_keywords;
     use super::*;
 
     const WAN: &str =
@@ -208,22 +208,22 @@ mod tests {
         }
     }
 
-    fn check_keywords(block: &str, entries: &[ConfigEntry], used: &mut Vec<(String, String)>) {
+    fn check_keywords(block: &str, entries: &[ConfigEntry], used: &mut Vec<[&str; 3]>) {
         for entry in entries {
-            let keyword = entry.words[0].clone();
-            let row = KNOWN_KEYWORDS
-                .iter()
-                .find(|row| row.block == block && row.keyword == keyword);
-            let row = row.unwrap_or_else(|| {
+            let keyword = &entry.words[0];
+            let row = known_keywords()
+                .into_iter()
+                .find(|row| row[0] == block && row[1] == keyword);
+            let row @ [.., kind] = row.unwrap_or_else(|| {
                 panic!("{keyword} in {block:?} is no keyword of 1.2.2 that is listed")
             });
-            assert_eq!(row.opens.is_some(), entry.block.is_some(), "{keyword}");
-            used.push((block.to_owned(), keyword));
-            if let (Some(has_keywords), Some(inner)) = (row.opens, &entry.block) {
-                // The lines of a list, of addresses or names, have no keywords.
-                if has_keywords {
-                    check_keywords(row.keyword, inner, used);
-                }
+            assert_eq!(kind != "plain", entry.block.is_some(), "{keyword}");
+            used.push(row);
+            // The lines of a list, of addresses or names, have no keywords.
+            if kind != "list"
+                && let Some(inner) = &entry.block
+            {
+                check_keywords(keyword, inner, used);
             }
         }
     }
@@ -232,13 +232,10 @@ mod tests {
     fn every_keyword_is_one_of_the_targets_and_each_is_used() {
         let mut used = Vec::new();
         for (_, text) in rendered() {
-            check_keywords("", &parse(&text).unwrap(), &mut used);
+            check_keywords("top", &parse(&text).unwrap(), &mut used);
         }
-        for row in KNOWN_KEYWORDS {
-            let is_used = used
-                .iter()
-                .any(|(block, keyword)| block == row.block && keyword == row.keyword);
-            assert!(is_used, "{} is in the table and not used", row.keyword);
+        for row in known_keywords() {
+            assert!(used.contains(&row), "{row:?} is in the table and not used");
         }
     }
 

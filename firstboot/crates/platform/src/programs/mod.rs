@@ -1,23 +1,52 @@
 //! The programs that a node has, and the runners that refuse to call anything else.
 
-mod moosefs;
-mod proxmox;
-mod pve9;
-mod scripted;
-mod table;
 #[cfg(test)]
 mod tests;
 
-use std::sync::OnceLock;
+use std::sync::{LazyLock, OnceLock};
 
 use cias_host::runner::HostRunner;
-use cias_host::runner::table::ProgramSpec;
+use cias_host::runner::table::{self, ProgramSpec};
 use cias_host::system::Sysroot;
-pub use pve9::{PVE9_PROGRAMS, pve9_own_programs};
-pub use scripted::SCRIPT_PROGRAMS;
-pub use table::NODE_PROGRAMS;
 
 use crate::Platform;
+
+/// The programs that the runner may call on Proxmox VE 3.2.
+pub static NODE_PROGRAMS: LazyLock<Vec<ProgramSpec>> =
+    LazyLock::new(|| table::parse(include_str!("pve3.txt")));
+
+/// The programs that the runner may call on Proxmox VE 9.
+pub static PVE9_PROGRAMS: LazyLock<Vec<ProgramSpec>> = LazyLock::new(|| {
+    let mut rows = pve9_own_programs();
+    for row in NODE_PROGRAMS.iter() {
+        let is_replaced = rows.iter().any(|own| own.program == row.program);
+        if !is_replaced && !ONLY_ON_PVE3.contains(&row.program) {
+            rows.push(row.clone());
+        }
+    }
+    rows
+});
+
+/// The programs of Proxmox VE 3.2 that 9 lacks, or that must not be used there.
+const ONLY_ON_PVE3: [&str; 6] = [
+    "invoke-rc.d",
+    "pvectl",
+    "service",
+    "update-rc.d",
+    "vzctl",
+    "vzrestore",
+];
+
+/// The programs that are new in Proxmox VE 9, or are called in another way.
+fn pve9_own_programs() -> Vec<ProgramSpec> {
+    table::parse(include_str!("pve9.txt"))
+}
+
+/// The programs that our scripts start, without a runner.
+#[cfg(any(test, feature = "testing"))]
+pub fn script_programs() -> Vec<ProgramSpec> {
+    table::parse(include_str!("scripts.txt"))
+}
 
 /// The platform whose programs this process may run.
 static SELECTED_PLATFORM: OnceLock<Platform> = OnceLock::new();
@@ -32,7 +61,7 @@ pub fn select_for(root: &Sysroot) {
 pub fn selected() -> &'static [ProgramSpec] {
     match SELECTED_PLATFORM.get() {
         Some(Platform::Pve9) => &PVE9_PROGRAMS,
-        Some(Platform::Pve3) | None => NODE_PROGRAMS,
+        Some(Platform::Pve3) | None => &NODE_PROGRAMS,
     }
 }
 
@@ -55,7 +84,7 @@ pub struct NodePrograms;
 #[cfg(any(test, feature = "testing"))]
 impl cias_host::runner::fake::ProgramTable for NodePrograms {
     fn rows() -> &'static [ProgramSpec] {
-        NODE_PROGRAMS
+        &NODE_PROGRAMS
     }
 }
 

@@ -6,9 +6,24 @@ use cias_host::testing::sources::product_sources;
 
 use super::*;
 
+fn tables() -> [Vec<ProgramSpec>; 3] {
+    [
+        NODE_PROGRAMS.clone(),
+        pve9_own_programs(),
+        script_programs(),
+    ]
+}
+
+#[test]
+fn every_program_has_a_version_and_a_source_for_its_options() {
+    for row in tables().concat() {
+        assert!(!row.version.is_empty() && !row.source.is_empty(), "{row:?}");
+    }
+}
+
 #[test]
 fn the_tables_are_sorted_and_have_no_duplicates() {
-    for table in [NODE_PROGRAMS, SCRIPT_PROGRAMS, &pve9_own_programs()] {
+    for table in tables() {
         assert!(
             table
                 .windows(2)
@@ -84,7 +99,7 @@ fn only_listed_programs_and_options_pass() {
         ),
     ] {
         assert_eq!(
-            check_command(NODE_PROGRAMS, &call).is_ok(),
+            check_command(&NODE_PROGRAMS, &call).is_ok(),
             passes,
             "{}",
             call.line()
@@ -109,8 +124,8 @@ fn pvesm_may_be_called_with_every_option_that_a_site_can_set() {
     use cias_site::storage::{PVE3_STORAGE_TYPES, PVE9_STORAGE_TYPES, StorageType};
 
     for (rows, types) in [
-        (NODE_PROGRAMS, PVE3_STORAGE_TYPES),
-        (PVE9_PROGRAMS.as_slice(), PVE9_STORAGE_TYPES),
+        (&NODE_PROGRAMS, PVE3_STORAGE_TYPES),
+        (&PVE9_PROGRAMS, PVE9_STORAGE_TYPES),
     ] {
         for option in types.iter().flat_map(StorageType::options) {
             let command = crate::storage::set("nas", &[(option, "-1".to_owned())]);

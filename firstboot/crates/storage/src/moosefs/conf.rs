@@ -138,6 +138,7 @@ pub(super) fn render_closed_exports(dialect: &Dialect, site: &Site) -> Result<St
 
 #[cfg(test)]
 mod tests {
+    use cias_host::testing::word_rows;
     use cias_site::from_text;
     use cias_site::testing::{example, example_site};
 
@@ -145,7 +146,6 @@ mod tests {
     use super::super::dialect::{ALL_DIALECTS, DEBIAN_V4};
     use super::super::parse::{normalized_lines, split_setting};
     use super::*;
-    use crate::moosefs::known_settings::KNOWN_SETTINGS;
 
     fn rendered(dialect: &Dialect, file: ConfigFile) -> String {
         let site = example_site();
@@ -199,8 +199,14 @@ mod tests {
 
     #[test]
     fn every_setting_is_one_of_its_dialects_and_each_is_used() {
+        let known = word_rows::<3>(include_str!("known_settings.txt"));
         let mut used = Vec::new();
         for dialect in ALL_DIALECTS.into_iter().chain([&DEBIAN_V4]) {
+            let versions = if dialect.version == "1.6.27" {
+                "1.6"
+            } else {
+                "3+"
+            };
             for file in [
                 ConfigFile::Master,
                 ConfigFile::Metalogger,
@@ -209,28 +215,17 @@ mod tests {
                 for line in normalized_lines(&rendered(dialect, file)) {
                     // Without blanks around the sign 1.6.27 rejects the whole file.
                     let (key, _) = split_setting(&line).unwrap_or_else(|| panic!("{line}"));
-                    let row = KNOWN_SETTINGS
-                        .iter()
-                        .find(|row| row.file == file && row.key == key);
-                    let row = row.unwrap_or_else(|| panic!("{key} of {file:?} is not listed"));
-                    assert!(
-                        if dialect.version == "1.6.27" {
-                            row.in_v1_6
-                        } else {
-                            row.in_v3_and_later
-                        },
-                        "{row:?}"
-                    );
-                    used.push((file, key.to_owned()));
+                    let fitting = [[file.name(), key, "all"], [file.name(), key, versions]];
+                    let row = known.iter().find(|row| fitting.contains(row));
+                    used.push(row.unwrap_or_else(|| {
+                        panic!("{key} of {file:?} is not listed for {versions}")
+                    }));
                 }
             }
         }
 
-        for row in KNOWN_SETTINGS {
-            assert!(
-                used.contains(&(row.file, row.key.to_owned())),
-                "{row:?} is in the table and not used"
-            );
+        for row in &known {
+            assert!(used.contains(&row), "{row:?} is in the table and not used");
         }
     }
 

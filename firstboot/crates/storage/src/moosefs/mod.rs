@@ -27,8 +27,6 @@ pub(crate) mod goal;
 pub mod history;
 pub mod key_file;
 pub mod key_rounds;
-#[cfg(test)]
-mod known_settings;
 mod locality;
 pub(crate) mod log_file;
 pub mod log_index;
