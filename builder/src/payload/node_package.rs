@@ -57,8 +57,6 @@ impl InitFlavour {
                     package.add_file(&path, 0o755, text);
                     package.conffiles.push(path);
                 }
-                let script = include_str!("../../../overlay/debian/end-old-daemons");
-                package.add_file("/usr/share/cias-firstboot/end-old-daemons", 0o755, script);
             }
             Self::Systemd => {
                 for (path, text) in init::units::files() {

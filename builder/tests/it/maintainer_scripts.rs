@@ -1,7 +1,6 @@
 //! The package's maintainer scripts, run by dash in a temporary root with stand-ins for commands.
 
 use std::fs;
-use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -17,7 +16,7 @@ fn install(root: &Path, script: &str) -> PathBuf {
             .join(script),
     )
     .unwrap();
-    let inside = redirect_paths(root, &text).replace("/usr/share/cias-firstboot/", "dash ./");
+    let inside = redirect_paths(root, &text);
     let path = root.join(script);
     fs::write(&path, inside).unwrap();
     path
@@ -42,7 +41,6 @@ pub fn redirect_paths(root: &Path, script: &str) -> String {
 
 /// Runs a script below `root`, and returns its calls of `update-rc.d`.
 fn run(root: &Path, script: &str, args: &[&str]) -> String {
-    install(root, "end-old-daemons");
     let path = install(root, script);
     let calls = root.join("calls");
     let _ = fs::remove_file(&calls);
@@ -163,48 +161,6 @@ fn an_upgrade_records_that_guests_were_started_unless_that_is_under_way() {
 }
 
 #[test]
-fn an_upgrade_ends_only_the_daemons_that_do_not_notice_it() {
-    const PROGRAM: &str = "/usr/sbin/cias-firstboot";
-    const SIGTERM: i32 = 15;
-
-    for (version, command, parent, mark, is_ended) in [
-        ("0.1.0", "agent", 1, " (deleted)", true),
-        ("0.2.0", "guard", 1, " (deleted)", true),
-        ("0.2.0", "steward", 1, " (deleted)", true),
-        ("0.2.0", "status-collector", 1, " (deleted)", true),
-        ("0.2.0", "status-page", 1, " (deleted)", true),
-        ("0.2.0", "upgrade", 1, " (deleted)", false),
-        ("0.2.0", "guard", 17, " (deleted)", false),
-        ("0.2.0", "guard", 1, "", false),
-        ("0.3.0", "agent", 1, " (deleted)", false),
-    ] {
-        let root = root(None);
-        let mut daemon = Command::new("sleep").arg("600").spawn().unwrap();
-        let pid = daemon.id();
-        let process = root.path().join(format!("proc/{pid}"));
-        fs::create_dir(&process).unwrap();
-        fs::write(
-            process.join("stat"),
-            format!("{pid} (cias-firstboot) S {parent} 1 1\n"),
-        )
-        .unwrap();
-        fs::write(process.join("cmdline"), format!("{PROGRAM}\0{command}\0")).unwrap();
-        std::os::unix::fs::symlink(format!("{mark}{PROGRAM}"), process.join("exe")).unwrap();
-
-        run(root.path(), "postinst", &["configure", version]);
-
-        // The first fatal signal decides the exit status.
-        daemon.kill().unwrap();
-        let signal = daemon.wait().unwrap().signal();
-        assert_eq!(
-            signal == Some(SIGTERM),
-            is_ended,
-            "{version} {command} {parent} {mark:?}"
-        );
-    }
-}
-
-#[test]
 fn removal_enables_the_held_services_in_reverse_order() {
     let root = root(Some(OUR_LABEL));
     run(root.path(), "postinst", &["configure", ""]);
@@ -297,14 +253,14 @@ fn an_upgrade_adds_the_status_page_to_inittab_and_a_downgrade_removes_it() {
 }
 
 #[test]
-fn only_a_release_without_the_metadata_quorum_removes_its_file() {
+fn only_a_removal_deletes_the_file_of_the_metadata_quorum() {
     let root = root(None);
     let rule = root.path().join("run/mfsmaster-quorum");
     fs::create_dir_all(root.path().join("run")).unwrap();
-    for (version, stays) in [("0.3.1", true), ("0.20.0", true), ("0.2.0", false)] {
+    for (action, stays) in [("upgrade", true), ("remove", false)] {
         fs::write(&rule, "").unwrap();
-        run(root.path(), "postrm", &["upgrade", version]);
-        assert_eq!(rule.exists(), stays, "{version}");
+        run(root.path(), "postrm", &[action]);
+        assert_eq!(rule.exists(), stays, "{action}");
     }
 }
 

@@ -506,16 +506,7 @@ fn unusable_facts_are_refused_with_a_remedy() {
     let older = release::read_json(&release::of_first_release("facts.json")).to_string();
     let good = || facts(&[disk("sda", 146 * GB)]);
     for (what, input, wanted) in [
-        (
-            "an older release",
-            older,
-            "these facts are from an older release",
-        ),
-        (
-            "an older release",
-            release::read_json(&release::of_first_release("facts.json")).to_string(),
-            "copy the program cias-firstboot of this release to the machine",
-        ),
+        ("an older release", older, "not a server's facts"),
         ("nothing", String::new(), "it is empty"),
         (
             "no JSON",

@@ -59,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_refusal_is_that_of_release_0_1_0_and_only_another_series_counts() {
+    fn the_refusal_has_its_released_text_and_only_another_series_counts() {
         let released = "this server has Proxmox VE \"9.2.3\", wanted \"3.2-4\" as the Master has: \
                         install it from the same image";
         assert_eq!(version_refusal("9.2.3", "3.2-4"), released);

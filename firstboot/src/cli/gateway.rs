@@ -10,7 +10,6 @@ use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 
 use anyhow::Result;
-use cias_gateway::certificates::run_acme_hook;
 use cias_gateway::forwards::ForwardTable;
 use cias_gateway::load::{LoadedRouter, RouterConfig};
 use cias_gateway::render::RenderedFiles;
@@ -135,13 +134,6 @@ pub enum GatewayCommand {
     /// Take the key and a version from standard input; the Master runs this in the gateway
     #[command(hide = true)]
     Adopt,
-    /// Have the proxy answer an ACME challenge; a hook for uacme
-    #[command(hide = true)]
-    AcmeHook {
-        /// The arguments that uacme gives to a hook
-        #[arg(last = true)]
-        args: Vec<String>,
-    },
     /// What the links in /opt/cias stand for
     #[command(hide = true)]
     Script {
@@ -244,11 +236,6 @@ pub(crate) fn dispatch(root: &Sysroot, command: GatewayCommand) -> Result<()> {
                 changed: true,
             };
             print_change(false, &done)
-        }
-        GatewayCommand::AcmeHook { args } => {
-            let is_accepted = run_acme_hook(root, &args)?;
-            // A declined challenge is no error to print.
-            std::process::exit((!is_accepted).into())
         }
         GatewayCommand::Script { name, args } => {
             let (code, line) = script::run(system, &name, &args, std::io::stdin().lock());

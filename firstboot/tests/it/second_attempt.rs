@@ -1,18 +1,12 @@
 //! Edited and copied site files, servers that are left over from a first attempt, and
 //! `cias start-over`.
 
-use cias_election::founder::Nonce;
-use cias_election::founder::frame::{FrameBody, FrameCodec};
-use cias_election::founder::trailer::FrameTrailer;
 use cias_host::needs_root;
 use nix::sys::signal::Signal;
 
-use crate::support::network::{KEY, Tap, TestNetwork, until, wait};
+use crate::support::network::{TestNetwork, until};
 use crate::support::node::Node;
 use crate::support::server::Server;
-
-/// The request of a new server, as the agent of release 0.4.0 has sent it.
-const REQUEST_OF_0_4_0: &[u8] = include_bytes!("../fixtures/request-of-0.4.0");
 
 /// The edits of a copy, and the keys that they change.
 const COPY: &str = "[network]\nvip = '10.254.0.253'\nfounder = '10.254.0.2'\n";
@@ -156,37 +150,4 @@ fn start_over_refuses_whatever_is_or_was_a_node_or_may_have_guests() {
         r#"{"version": 1, "ids": {"101": {"node": "n", "type": "qemu", "version": 1}}}"#,
     );
     assert_refused(&node, 5, "has the guest 101");
-}
-
-#[test]
-fn the_request_of_release_0_4_0_gets_an_offer_that_it_can_read() {
-    needs_root!();
-    let mut lan = TestNetwork::new();
-    let _master = master(&mut lan, 1, "");
-    let tap = Tap::new(&mut lan);
-    let codec = FrameCodec::new(KEY).unwrap();
-    let request = codec.verify(REQUEST_OF_0_4_0).unwrap();
-
-    let (bytes, mut frame) = wait("an offer", || {
-        let bytes = tap.receive()?;
-        let frame = codec.decode(&bytes).unwrap();
-        if matches!(frame.body, FrameBody::Offer(_)) {
-            return Some((bytes, frame));
-        }
-
-        // A request counts only with a recent nonce of the Master, which is its first field.
-        let body = [&frame.nonce.0.to_be_bytes(), &request.body[8..]].concat();
-        let renewed = codec
-            .encode_raw(request.kind, request.from, Nonce(1), &body)
-            .unwrap();
-        assert_eq!(renewed.len(), REQUEST_OF_0_4_0.len());
-        tap.send(&renewed);
-        None
-    });
-    assert!(matches!(&frame.body, FrameBody::Offer(offer) if offer.to == request.from));
-
-    // That release reads as many bytes as the header says. `released.rs` checks their format.
-    assert_ne!(std::mem::take(&mut frame.trailer), FrameTrailer::default());
-    let length = usize::from(u16::from_be_bytes([bytes[6], bytes[7]]));
-    assert_eq!(bytes[..length], codec.encode(&frame).unwrap());
 }

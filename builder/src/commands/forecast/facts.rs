@@ -63,14 +63,6 @@ pub(crate) fn read(path: &Path) -> Result<Survey> {
 
     let value: Value = serde_json::from_str(&text)
         .map_err(|error| refusal(&format!("it is not JSON ({error})"), rerun))?;
-    if value["disks"].is_array() && value["installer"].is_null() {
-        return Err(refusal(
-            "these facts are from an older release, and lack some that the installer needs",
-            "copy the program cias-firstboot of this release to the machine, and run \
-             `./cias-firstboot facts --json` there as root",
-        ));
-    }
-
     let survey: Survey = serde_json::from_value(value).map_err(|error| {
         refusal(
             &format!("this JSON is not a server's facts ({error})"),

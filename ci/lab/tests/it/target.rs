@@ -9,12 +9,7 @@ use cias_platform::programs::script_programs;
 use crate::shell;
 
 /// The programs of CIAS and of Proxmox's installer, which the table does not list.
-const UNLISTED_PROGRAMS: [&str; 4] = [
-    "cias-firstboot",
-    "end-old-daemons",
-    "xinit.vendor",
-    "proxinstall",
-];
+const UNLISTED_PROGRAMS: [&str; 3] = ["cias-firstboot", "xinit.vendor", "proxinstall"];
 
 #[test]
 fn scripts_of_the_target_start_just_what_the_table_lists() {

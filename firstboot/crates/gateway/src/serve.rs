@@ -43,7 +43,7 @@ pub(crate) struct GatewayProgress {
     pub(crate) fetched: u64,
     /// Seconds since the VM last polled.
     pub(crate) silent_for: Option<u64>,
-    /// False in the reply of a Master that is too old for that.
+    /// ONLY-FOR-0.5.0: without this it blames the Master's version for each failed request.
     #[serde(default)]
     pub(crate) stores_certificates: bool,
     /// The last revision of the certificates that was sent to the VM.

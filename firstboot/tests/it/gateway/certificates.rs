@@ -1,9 +1,6 @@
 //! Certificates: `cias gateway cert`, and ACME against pebble, with the real proxy and real clients.
 
-use std::net::TcpListener;
-
 use cias_gateway::store;
-use cias_host::signed_channel::{Side, SignedChannel};
 use cias_host::{needs_program, needs_root};
 use serde_json::{Value, json};
 
@@ -299,39 +296,6 @@ fn status_and_check_warn_of_a_certificate_that_expires_soon_until_it_is_replaced
             assert_eq!(text.contains(warning), warns, "{command}: {text}");
         }
     }
-}
-
-/// A stand-in for the Master of version 0.2.0, which hangs up on a request that it does not know.
-/// Returns once it has answered the request for its progress.
-fn serve_as_old_master(listener: &TcpListener, key: &str) {
-    for stream in listener.incoming() {
-        let mut channel =
-            SignedChannel::gateway(stream.unwrap(), key, Side::Server, [0; 16]).unwrap();
-        if channel.read_record().unwrap() == br#""Progress""# {
-            let reply = br#"{"Ok":{"report":null,"fetched":0,"silent_for":null}}"#;
-            channel.write_record(reply).unwrap();
-            return;
-        }
-    }
-}
-
-#[test]
-fn a_master_that_is_too_old_for_certificates_is_named_as_the_cause() {
-    needs_root!();
-    let site = Site::new(ONE_NAME);
-    let world = &site.world;
-    world.end(&site.service);
-
-    let key = world.read("/run/founder/etc/cias-router/key");
-    let listen = || {
-        world.enter("founder");
-        TcpListener::bind("10.254.0.254:7790").unwrap()
-    };
-    let listener = std::thread::scope(|scope| scope.spawn(listen).join().unwrap());
-    std::thread::spawn(move || serve_as_old_master(&listener, key.trim()));
-
-    site.cias("node", "cert remove shop.example.com")
-        .fails(5, "stores no certificates");
 }
 
 #[test]

@@ -21,7 +21,7 @@ const COUNTER_BITS: usize = 8192;
 #[derive(Clone, Debug)]
 pub(super) struct DiscoveredPeer {
     pub(crate) rank: Rank,
-    /// From the peer's trailer, and so empty for releases up to 0.4.0.
+    /// From the peer's trailer; empty if its frame had none.
     name: String,
     /// The unchangeable keys in which the peer's site differs from this server's.
     pub(crate) differing_keys: Vec<String>,

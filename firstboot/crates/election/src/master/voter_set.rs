@@ -48,7 +48,6 @@ pub struct VoterSet {
     /// The administrator has told the only voter to continue alone, with whatever metadata it has.
     pub is_forced: bool,
     /// The Master of this term may have confirmed changes of the metadata that no other node has.
-    /// Releases up to 0.2.0 drop this.
     #[serde(rename = "sole", default, skip_serializing_if = "Option::is_none")]
     pub sole_copy: Option<Term>,
 }

@@ -72,27 +72,25 @@ pub struct PeerStatus {
     pub defect: Option<NodeDefect>,
     /// The node is shutting down, and gives its vote back.
     pub is_leaving: bool,
-    /// Set as soon as a shutdown begins, long before `is_leaving`. Earlier releases neither write
-    /// nor read this.
+    /// Set as soon as a shutdown begins, long before `is_leaving`.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[serde(rename = "halt")]
     pub shutdown: Option<ShutdownScope>,
-    /// What keeps the node from becoming the Master. Earlier releases neither write nor read this.
+    /// What keeps the node from becoming the Master.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub obstacle: Option<CampaignObstacle>,
-    /// The node reads a [`FreeVoteBatch`]. Releases up to 0.2.0 ignore those frames.
+    /// ONLY-FOR-0.5.0: unless a node says this, it sends that node no [`FreeVoteBatch`], and no plan
+    /// for `cias dead`.
     #[serde(rename = "batch", skip_serializing_if = "std::ops::Not::not")]
     pub reads_batches: bool,
-    /// Only a witness says this: it keeps [`VoterSet::sole_copy`].
+    /// ONLY-FOR-0.5.0: it warns of a witness that does not say that it keeps [`VoterSet::sole_copy`].
     #[serde(rename = "sole", skip_serializing_if = "std::ops::Not::not")]
     pub keeps_sole_copy: bool,
     /// Only the Master says this: under the voter set with this count of changes, each change of the
-    /// metadata reaches a majority before a client learns of it. Releases up to 0.4.0 neither write
-    /// nor read this.
+    /// metadata reaches a majority before a client learns of it.
     #[serde(rename = "replicated", skip_serializing_if = "Option::is_none")]
     pub replicated_under: Option<u64>,
     /// A checksum of the virtual router ID and the password in the node's `keepalived.conf`.
-    /// Releases up to 0.5.0 neither write nor read this.
     #[serde(rename = "vrrp", skip_serializing_if = "Option::is_none")]
     pub vrrp_checksum: Option<u16>,
 }

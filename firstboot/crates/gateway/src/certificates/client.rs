@@ -1,9 +1,7 @@
 //! Reads and changes the [`super::set::CertificateSet`] from any machine of the site.
 
 use anyhow::Result;
-use cias_host::outcome::ErrorClass;
 use cias_host::system::Sysroot;
-use serde::de::DeserializeOwned;
 
 use super::InstallReport;
 use super::set::CertificateChange;
@@ -41,7 +39,7 @@ impl<'r> CertificateClient<'r> {
             Some(master) => {
                 let has = snapshot.checksum.clone();
                 let reply: Option<Sealed> =
-                    request(master, &GatewayRequest::Certificates { has, installed })?;
+                    master.request(&GatewayRequest::Certificates { has, installed })?;
                 reply.map(|sealed| sealed.open(&master.key)).transpose()?
             }
         };
@@ -58,20 +56,6 @@ impl<'r> CertificateClient<'r> {
             return storage::change_locally(self.root, change.clone());
         };
         let sealed = Sealed::new(&master.key, change)?;
-        request(master, &GatewayRequest::ChangeCertificates(sealed))
+        master.request(&GatewayRequest::ChangeCertificates(sealed))
     }
-}
-
-/// Sends a request that an older Master does not know, and answers by hanging up.
-fn request<T: DeserializeOwned>(master: &MasterClient, request: &GatewayRequest) -> Result<T> {
-    master.request(request).map_err(|error| {
-        let progress = master.progress();
-        if progress.is_ok_and(|progress| !progress.stores_certificates) {
-            return ErrorClass::Refused.error(
-                "the Master's version of CIAS stores no certificates: upgrade it with \
-                        `cias upgrade`",
-            );
-        }
-        error
-    })
 }

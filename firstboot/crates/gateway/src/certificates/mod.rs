@@ -22,7 +22,6 @@ use cias_host::outcome::ErrorClass;
 use cias_host::runner::HostRunner;
 use cias_host::system::{Sysroot, System};
 
-pub use self::acme::hook::run_acme_hook;
 pub use self::commands::{
     CertificateList, CertificateOutcome, ListedCertificate, ListedFailure, add, add_pem, list,
     remove, renew,

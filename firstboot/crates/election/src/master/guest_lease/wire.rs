@@ -1,8 +1,7 @@
 //! The heartbeat's wire format.
 //!
-//! A Master of an earlier release takes over every guest in `guests` after 45 s, and ignores fields
-//! that it does not know. So `guests` holds only those that are frozen by then, and each other
-//! class has a list of its own.
+//! `guests` holds only the guests that are frozen as soon as the lease expires. Each other class
+//! has a list of its own.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -30,8 +29,7 @@ pub(super) struct WireHeartbeat {
     /// In seconds.
     grace: u64,
     suspended: bool,
-    /// Earlier releases do not send this field, and freeze all guests when they have no lease.
-    frozen: Option<FrozenGuests>,
+    frozen: FrozenGuests,
 }
 
 impl From<Heartbeat> for WireHeartbeat {
@@ -54,7 +52,7 @@ impl From<Heartbeat> for WireHeartbeat {
             pinned: guests_of_class(FencingClass::Pinned),
             grace: heartbeat.local_grace.as_secs(),
             suspended: heartbeat.is_suspended,
-            frozen: Some(heartbeat.frozen),
+            frozen: heartbeat.frozen,
         }
     }
 }
@@ -67,11 +65,7 @@ impl From<WireHeartbeat> for Heartbeat {
             has_lease: sent.has_lease,
             is_fenced: sent.is_fenced,
             is_suspended: sent.suspended,
-            frozen: sent.frozen.unwrap_or(if sent.has_lease {
-                FrozenGuests::None
-            } else {
-                FrozenGuests::Movable
-            }),
+            frozen: sent.frozen,
             memory_mib: sent.memory,
             ..Self::default()
         };
@@ -96,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_earlier_master_is_told_only_of_guests_that_are_frozen_at_once() {
+    fn only_the_guests_that_are_frozen_at_once_are_sent_as_guests() {
         let heartbeat = Heartbeat {
             guests: [101, 102, 103, 104].into(),
             fencing_classes: [
@@ -119,8 +113,8 @@ mod tests {
     }
 
     #[test]
-    fn an_earlier_node_without_a_lease_has_frozen_all_its_guests() {
-        let sent = r#"{"guests":[101,102],"has_life":false,"is_guarded":true,"memory":8192}"#;
+    fn a_heartbeat_is_read_in_its_released_form() {
+        let sent = r#"{"guests":[101,102],"has_life":false,"is_guarded":true,"memory":8192,"frozen":"movable"}"#;
         let heartbeat: Heartbeat = serde_json::from_str(sent).unwrap();
 
         assert_eq!(heartbeat.frozen_guests(), [101, 102].into());

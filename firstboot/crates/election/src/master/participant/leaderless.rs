@@ -7,7 +7,7 @@
 //! a Master's grant.
 //!
 //! Every frame between nodes is a broadcast, so a node answers all heartbeats of a second in one
-//! [`FreeVoteBatch`]. Single answers are for nodes that cannot read those, and from the witness.
+//! [`FreeVoteBatch`]. Only the witness sends single answers.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -1,83 +1,45 @@
-//! A cluster in which each node runs the election of this release or of ca2d6a9.
+//! A cluster in which each node runs the real election.
 //! Stand-ins play the wire, keepalived and the takeover. The voter set is fixed.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use super::{SECONDS, counting_nonces, envelope, id, participant, released, votes_file};
+use super::{SECONDS, id, participant, votes_file};
 use crate::founder::MachineId;
 use crate::master::message::{Ballot, ElectionMessage, Term};
 use crate::master::metadata::QuorumState;
 use crate::master::participant::{Membership, Participant};
-use crate::master::state::{ElectorAction, ElectorPhase, ElectorSetup};
+use crate::master::state::{ElectorAction, ElectorPhase};
 use crate::master::timing::ElectorTiming;
-use crate::master::votes_file::PersistentState;
 use crate::master::wire::Envelope;
 
 const TIME_STEP: Duration = Duration::from_millis(100);
 
-enum ElectorOfRelease {
-    Released(Box<released::elector::ReleasedElector>),
-    Current(Box<Participant>),
-}
-
-/// Calls a method that the state machines of both releases have.
-macro_rules! call {
-    ($node:expr, $($call:tt)*) => {
-        match $node {
-ElectorOfRelease::Released(elector) => elector.$($call)*,
-ElectorOfRelease::Current(participant) => participant.elector.$($call)*,
-        }
-    };
-}
-
 struct TestNode {
-    election: ElectorOfRelease,
+    participant: Participant,
     has_vip: bool,
     /// When the node's keepalived last heard a holder of the VIP, or could not have taken it.
     last_advert: Duration,
     paused_until: Duration,
 }
 
-pub(crate) struct MixedCluster {
+pub(crate) struct TestCluster {
     /// Pairs of sender and receiver between which no frame passes.
     pub(crate) blocked: BTreeSet<(u8, u8)>,
     nodes: Vec<TestNode>,
-    votes_file: PersistentState,
     now: Duration,
     wire: VecDeque<(u8, u8, Envelope)>,
     winners: BTreeMap<Term, u8>,
 }
 
-impl MixedCluster {
-    /// One node for each letter of `releases`: `o` is the old release, `n` the new one. Node 0 is
-    /// the Master.
-    pub(crate) fn new(releases: &str) -> Self {
-        let state = votes_file(u8::try_from(releases.len()).unwrap());
-        let node = |(number, release): (u8, char)| {
-            let priority = 50 - number;
-            let election = if release == 'n' {
-                let mut current = participant(number, state.clone(), false);
-                current.elector.set_priority(priority);
-                ElectorOfRelease::Current(Box::new(current))
-            } else {
-                let setup = ElectorSetup {
-                    me: id(number),
-                    priority,
-                    voters: state.voter_set.voters.clone(),
-                    ballot: state.ballot,
-                    serving_term: (number == 0).then_some(1),
-                    is_boot: false,
-                    timing: ElectorTiming::default(),
-                    nonces: counting_nonces(),
-                };
-                ElectorOfRelease::Released(Box::new(released::elector::ReleasedElector::new(
-                    setup,
-                    Duration::ZERO,
-                )))
-            };
+impl TestCluster {
+    /// Node 0 is the Master.
+    pub(crate) fn new(count: u8) -> Self {
+        let node = |number| {
+            let mut participant = participant(number, votes_file(count), false);
+            participant.elector.set_priority(50 - number);
             TestNode {
-                election,
+                participant,
                 has_vip: number == 0,
                 last_advert: Duration::ZERO,
                 paused_until: Duration::ZERO,
@@ -86,8 +48,7 @@ impl MixedCluster {
 
         let mut cluster = Self {
             blocked: BTreeSet::new(),
-            nodes: (0..).zip(releases.chars()).map(node).collect(),
-            votes_file: state,
+            nodes: (0..count).map(node).collect(),
             now: Duration::ZERO,
             wire: VecDeque::new(),
             winners: BTreeMap::from([(1, 0)]),
@@ -96,7 +57,7 @@ impl MixedCluster {
         assert_eq!(
             (cluster.master(), cluster.ballot(0).term),
             (Some(0), 1),
-            "{releases}"
+            "{count} nodes"
         );
         cluster
     }
@@ -109,21 +70,21 @@ impl MixedCluster {
         &mut self.nodes[usize::from(number)]
     }
 
-    fn election(&self, number: u8) -> &ElectorOfRelease {
-        &self.nodes[usize::from(number)].election
+    fn participant(&self, number: u8) -> &Participant {
+        &self.nodes[usize::from(number)].participant
     }
 
     pub(crate) fn ballot(&self, number: u8) -> Ballot {
-        call!(self.election(number), ballot())
+        self.participant(number).elector.ballot()
     }
 
     fn leads(&self, number: u8) -> bool {
-        call!(self.election(number), holds_lease(self.now))
+        self.participant(number).elector.holds_lease(self.now)
     }
 
     pub(crate) fn master(&self) -> Option<u8> {
         self.numbers().find(|at| {
-            self.leads(*at) && call!(self.election(*at), phase()) == ElectorPhase::Master
+            self.leads(*at) && self.participant(*at).elector.phase() == ElectorPhase::Master
         })
     }
 
@@ -179,7 +140,7 @@ impl MixedCluster {
             .filter(is_heard)
             .find(|at| self.nodes[usize::from(*at)].has_vip);
         let must_yield = best_holder.is_some_and(|holder| holder < number) && !self.leads(number);
-        let may_have_vip = call!(self.election(number), may_have_vip(now));
+        let may_have_vip = self.participant(number).elector.may_have_vip(now);
 
         let node = self.node(number);
         if !may_have_vip || now < node.paused_until || must_yield {
@@ -194,29 +155,26 @@ impl MixedCluster {
     fn tick(&mut self, number: u8) {
         let now = self.now;
         let members: BTreeSet<MachineId> = self.numbers().map(id).collect();
-        if let ElectorOfRelease::Current(participant) = &mut self.node(number).election {
-            let membership = Membership {
-                members: Some(&members),
-                has_witness: false,
-                is_site_shutdown: false,
-                quorum: QuorumState::Unused,
-            };
-            if participant.poll_new_term(membership, now) {
-                let actions = participant.elector.resign("a new term is due", now);
-                self.execute(number, actions);
-            }
+        let membership = Membership {
+            members: Some(&members),
+            has_witness: false,
+            is_site_shutdown: false,
+            quorum: QuorumState::Unused,
+        };
+        let participant = &mut self.node(number).participant;
+        if participant.poll_new_term(membership, now) {
+            let actions = participant.elector.resign("a new term is due", now);
+            self.execute(number, actions);
         }
 
         let term = self.ballot(number).term;
         let node = self.node(number);
-        let phase = call!(&node.election, phase());
-        let mut actions = call!(
-            &mut node.election,
-            on_metadata_restored(term, &members, now)
-        );
-        actions.extend(call!(&mut node.election, tick(now, node.has_vip)));
+        let elector = &mut node.participant.elector;
+        let phase = elector.phase();
+        let mut actions = elector.on_metadata_restored(term, &members, now);
+        actions.extend(elector.tick(now, node.has_vip));
         // The daemon broadcasts every change of its status at once.
-        if phase != call!(&node.election, phase()) {
+        if phase != elector.phase() {
             actions.push(ElectorAction::Broadcast(ElectionMessage::Hello));
         }
         self.execute(number, actions);
@@ -224,16 +182,8 @@ impl MixedCluster {
 
     fn deliver(&mut self, from: u8, to: u8, envelope: Envelope) {
         let now = self.now;
-        let actions = match &mut self.node(to).election {
-            ElectorOfRelease::Current(participant) => {
-                participant.receive(id(from), envelope, true, now).unwrap()
-            }
-            ElectorOfRelease::Released(elector) => elector.receive(
-                id(from),
-                released::pass_through::<released::Letter, _>(&envelope).message,
-                now,
-            ),
-        };
+        let participant = &mut self.node(to).participant;
+        let actions = participant.receive(id(from), envelope, true, now).unwrap();
         self.execute(to, actions);
     }
 
@@ -242,14 +192,11 @@ impl MixedCluster {
         for action in actions {
             match action {
                 ElectorAction::RestartSlot(_) => {
-                    let actions = call!(&mut self.node(number).election, on_slot_restarted(now));
+                    let actions = self.node(number).participant.elector.on_slot_restarted(now);
                     self.execute(number, actions);
                 }
                 ElectorAction::SaveBallot(_) => {
-                    if let ElectorOfRelease::Current(participant) = &mut self.node(number).election
-                    {
-                        participant.save().unwrap();
-                    }
+                    self.node(number).participant.save().unwrap();
                 }
                 ElectorAction::Broadcast(message) => self.send(number, None, message),
                 ElectorAction::Reply(to, message) => self.send(number, Some(to), message),
@@ -271,16 +218,8 @@ impl MixedCluster {
     }
 
     fn send(&mut self, from: u8, to: Option<MachineId>, message: ElectionMessage) {
-        let sent = match self.election(from) {
-            ElectorOfRelease::Current(participant) => {
-                participant.envelope(participant.status(), message)
-            }
-            ElectorOfRelease::Released(elector) => {
-                let mut sent = envelope(&self.votes_file, message);
-                (sent.status.phase, sent.status.ballot) = (elector.phase(), elector.ballot());
-                sent
-            }
-        };
+        let sender = self.participant(from);
+        let sent = sender.envelope(sender.status(), message);
         for other in self.numbers() {
             if other != from
                 && to.is_none_or(|to| to == id(other))

@@ -1,11 +1,10 @@
-//! Tests of the election across nodes, releases and restarts.
+//! Tests of the election across nodes and restarts.
 
 mod cluster;
 mod elector;
-mod mixed;
+mod network_faults;
 mod participant;
 mod properties;
-mod released;
 
 use std::net::Ipv4Addr;
 use std::time::Duration;

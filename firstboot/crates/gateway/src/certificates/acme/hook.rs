@@ -5,7 +5,7 @@ use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use cias_host::files;
 use cias_host::system::Sysroot;
 
@@ -14,24 +14,6 @@ use crate::appliance::ACME_CHALLENGE_MAP;
 const PROXY_SOCKET: &str = "/run/cias-router/haproxy.sock";
 
 const PROXY_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// Handles one call from uacme, the client of release 0.2.0. Returns false to decline a challenge
-/// of another type.
-pub fn run_acme_hook(root: &Sysroot, arguments: &[String]) -> Result<bool> {
-    let [method, challenge_type, _dns_name, token, answer] = arguments else {
-        bail!("found {} arguments, wanted the 5 of uacme", arguments.len());
-    };
-    if challenge_type != "http-01" {
-        return Ok(false);
-    }
-
-    if method == "begin" {
-        publish_challenge(root, token, answer)?;
-    } else {
-        withdraw_challenge(root)?;
-    }
-    Ok(true)
-}
 
 pub(super) fn withdraw_challenge(root: &Sysroot) -> Result<()> {
     files::write(&root.path(ACME_CHALLENGE_MAP), "", 0o644)?;
