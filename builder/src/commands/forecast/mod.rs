@@ -112,7 +112,7 @@ pub(crate) fn run(args: &MatchArgs) -> Result<()> {
         output::print_json(&json!({
             "machines": machines,
             "platform": platform.name(),
-            // Scripts for release 0.5.0 may read this.
+            // A field that was released stays, because scripts may read it.
             "platform_assumed": false,
         }))?;
     } else {

@@ -77,6 +77,7 @@ impl SiteView {
         let finding = findings
             .filter(|it| it.id.as_deref().is_some_and(concerns_shared_storage))
             .max_by_key(|it| it.level);
+        // ONLY-FOR-0.5.0: the guess, because its nodes do not say.
         let is_awaited = page.health.awaits_shared_storage.unwrap_or_else(|| {
             finding.is_some_and(|it| it.level == Level::Error)
                 || matches!(writes.state, PromiseState::Pending | PromiseState::Unknown)
@@ -102,7 +103,7 @@ impl SiteView {
     }
 }
 
-/// The nodes of release 0.5.0 have only `ceph`.
+/// ONLY-FOR-0.5.0: its nodes have only `ceph`.
 fn has_ceph_pool(page: &Snapshot) -> bool {
     page.has_ceph_pool || page.ceph.is_some()
 }

@@ -13,7 +13,8 @@ use fuser::INodeNo;
 
 use crate::platform::Platform;
 
-/// While this file exists, overlaps are harmless. It is for nodes with CIAS before 0.3.0.
+/// While this file exists, overlaps are harmless. It is for nodes with kernel 2.6.32, which
+/// sends no flush when a reader closes a file.
 const TOLERANCE_MARKER: &str = "/etc/pve-standins-tolerate-overlaps";
 
 /// By file handle: the synthetic file that is open, and the thread that has opened it.

@@ -135,7 +135,7 @@ pub fn write_out(text: &str, changes: &[ChangedDefault]) -> Result<String> {
     Ok(lines.filter(|it| it.trim_end() != KEEPING_LINE).collect())
 }
 
-/// `text` in a form that means the same to 0.5.0.
+/// ONLY-FOR-0.5.0: `text` in a form that means the same to that release.
 pub fn for_both_releases(text: &str) -> Result<String> {
     if are_kept(text) {
         return Ok(text.to_owned());

@@ -7,7 +7,7 @@ use cias_platform::cluster::durability;
 use cias_platform::pmxcfs;
 use cias_platform::pmxcfs::cias::UNFINISHED_COMMANDS_DIR;
 
-/// Names the operation that holds it. Release 0.3.0 locks it only for an update, and leaves it empty.
+/// Names the operation that holds it.
 pub const COORDINATOR_LOCK: &str = "/run/cias/update.lock";
 
 /// Held during a long request, which goes on if its coordinator dies.

@@ -2,8 +2,8 @@
 //! cluster can never change. Copies of one site file share their secrets, so a valid signature does
 //! not show that two servers mean the same cluster.
 //!
-//! Releases up to 0.4.0 drop a frame of an unknown kind or with a longer body, but take whatever
-//! follows the signature for Ethernet's padding. So the trailer goes there, with its own signature.
+//! The body of a frame cannot grow, because a receiver drops one that is too long. So the trailer
+//! follows the frame's signature, and has a signature of its own.
 
 use anyhow::Result;
 use cias_site::Site;

@@ -30,8 +30,7 @@ pub struct PersistentState {
     /// A position that the metadata is known to have reached.
     #[serde(rename = "mark")]
     pub position: MetadataPosition,
-    /// The cluster has other nodes, with or without a vote. Earlier releases neither write nor read
-    /// this.
+    /// The cluster has other nodes, with or without a vote.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) has_peers: bool,
 }

@@ -216,8 +216,8 @@ pub fn update(system: &System, site: &Site, own_name: &str) -> Result<()> {
     lower_start_attempts(root, own_name, &resources)
 }
 
-/// Each node does this for its own guests. A node of 0.5.0 thus keeps the attempts with which its
-/// guests outwait their storage. It takes a lowered resource for the administrator's, and leaves it alone.
+/// Migrates the resources that releases up to 0.5.0 have added. Each node does this for its own
+/// guests, because one that is not upgraded yet needs the old attempts to outwait its storage.
 fn lower_start_attempts(
     root: &Sysroot,
     own_name: &str,

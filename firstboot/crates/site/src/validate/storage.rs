@@ -98,7 +98,7 @@ impl SiteValidator<'_> {
         let key = "backup.storage";
         let site = self.site;
         let Some(name) = &site.backup.storage else {
-            // Release 0.5.0 would not start with such a file after `cias upgrade --back`.
+            // ONLY-FOR-0.5.0: it would not start with such a file after `cias upgrade --back`.
             let takes_retention = site.moosefs.enable || self.findings.has_error(key);
             if site.backup.retention.is_some() && !takes_retention {
                 self.findings.report_problem(

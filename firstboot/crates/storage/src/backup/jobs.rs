@@ -31,8 +31,9 @@ const DAY_NAMES: [&str; 7] = ["mon", "tue", "wed", "thu", "fri", "sat", "sun"];
 /// The default of `backup.guests` up to 0.5.0, and since. An upgrade makes this change unasked.
 const DEFAULT_SCHEDULES: [&str; 2] = ["0 2 * * 7", "0 4 * * 7"];
 
-/// The record has a limit that the site file does not name under this prefix. Release 0.5.0 would
-/// otherwise take it off the job, as after `cias upgrade --back`, and the storage has none any more.
+/// The record has a limit that the site file does not name under this prefix.
+/// ONLY-FOR-0.5.0: writing the prefix. Without it, that release would take the limit off the job, as
+/// after `cias upgrade --back`, and the storage has none any more.
 const DEFAULT_LIMIT_PREFIX: &str = "default-";
 
 /// How long one `pvesh` command may take. It loads the whole API, and waits for a cluster lock.

@@ -246,7 +246,7 @@ impl Crontab {
     }
 
     /// Removes our unedited line for a gateway VM that does not exist, and the second line for all
-    /// guests that a Master of release 0.1.0 adds in a site without one.
+    /// guests that release 0.1.0 has added in a site without one.
     fn remove_obsolete_lines(&mut self, applied: &BackupJobs, settings: &ScheduleSettings) {
         if settings.gateway == GatewayPresence::Present {
             return;

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::dialect::{ALL_DIALECTS, DEBIAN_V4, Dialect, V4};
 
-/// The version of `cias-moosefs` in release 0.5.0, whose mount can lose writes.
+/// ONLY-FOR-0.5.0: its version of `cias-moosefs`, whose mount can lose writes.
 pub const FAULTY_VERSION: &str = "4.57.5-1+cias4";
 
 /// How the version of Debian 13's packages begins.
@@ -66,7 +66,7 @@ pub fn origin(root: &Sysroot) -> Result<MooseFsOrigin> {
     })
 }
 
-/// Whether this `version` of `cias-moosefs` can prove a storage key.
+/// ONLY-FOR-0.5.0: whether this `version` of `cias-moosefs` can prove a storage key.
 pub fn is_version_with_key(version: &str) -> bool {
     let revision = version.rsplit_once("+cias");
     revision.is_some_and(|(upstream, revision)| {

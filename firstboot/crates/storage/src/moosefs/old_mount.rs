@@ -28,14 +28,14 @@ const HARD_MOUNT_MARKER: &str = "/run/cias/mount-is-hard";
 /// Holds the version of the package whose program serves the mount.
 const MOUNT_VERSION_FILE: &str = "/run/cias/mount-version";
 
-/// Written after the [`HARD_MOUNT_MARKER`] if the mount is given the key file. Release 0.5.0 renews
-/// only that marker when it mounts, so this one counts only if it is not older.
+/// Written after the [`HARD_MOUNT_MARKER`] if the mount is given the key file. 
+/// ONLY-FOR-0.5.0: it renews only that marker when it mounts, so this one counts only if it is not older.
 const KEYED_MOUNT_MARKER: &str = "/run/cias/mount-has-key-file";
 
 /// This file exists once the kernel has refused to unmount an old mount that seemed unused.
 const BUSY_MOUNT_MARKER: &str = "/run/cias/soft-mount-is-busy";
 
-/// What a mount of [`FAULTY_VERSION`] can do to a guest's disk.
+/// ONLY-FOR-0.5.0: what a mount of [`FAULTY_VERSION`] can do to a guest's disk.
 pub const LOSS_RISK: &str = "a power cut can lose writes that a guest of QEMU 10 or later has \
     committed to a raw disk, and a VM that is stopped while its writes wait can overwrite its disk \
     after it has started elsewhere";

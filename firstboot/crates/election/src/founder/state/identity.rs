@@ -36,7 +36,7 @@ impl FounderElection {
             nonce: frame.nonce,
             request: request.clone(),
         };
-        // Releases up to 0.4.0 have admitted nodes whose keys differ, and those stay nodes.
+        // The ledger may have nodes whose keys differ, from before this check. Those stay nodes.
         let differing_keys = self.trailer.differing_keys(&frame.trailer);
         if is_new && !differing_keys.is_empty() {
             events.push(DiscoveryEvent::OtherSiteRequested(pending, differing_keys));

@@ -168,7 +168,7 @@ pub(super) fn ability(root: &Sysroot, round: &KeyFile) -> Result<ProofAbility> {
     if !can_prove {
         return Ok(ProofAbility::Nothing);
     }
-    // Release 0.5.0 rolls a failed upgrade back by itself, and would leave a key in the mount's file.
+    // ONLY-FOR-0.5.0: it rolls a failed upgrade back by itself, and would leave a key in the mount's file.
     if root.try_exists(PENDING_PACKAGE)? {
         return Ok(ProofAbility::Package);
     }

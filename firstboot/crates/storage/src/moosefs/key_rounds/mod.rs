@@ -33,7 +33,7 @@ const ROUND_TIMEOUT: Duration = Duration::from_mins(1);
 
 const ROUND_LOCK: &str = "cias-storage-key";
 
-/// Whether this `version` of cias-firstboot is from before the storage key.
+/// ONLY-FOR-0.5.0: whether this `version` of cias-firstboot is from before the storage key.
 pub fn is_release_without_key(version: &str) -> bool {
     version_numbers(version).is_some_and(|numbers| numbers < vec![0, 6])
 }
@@ -111,7 +111,7 @@ fn decide_now(root: &Sysroot, newest_key: StorageKey) -> Result<Decision> {
         .into_iter()
         .filter(nodes::NodeRow::is_member)
     {
-        // Release 0.5.0 reports nothing, and has no key file that could be behind.
+        // ONLY-FOR-0.5.0: it reports nothing, and has no key file that could be behind.
         let report = if node.version.as_deref().is_some_and(is_release_without_key) {
             Some(KeyReport {
                 round: fingerprint(&round),
@@ -184,7 +184,7 @@ fn begin_next_round(root: &Sysroot) -> Result<()> {
         return Ok(());
     };
     if next == final_round(None) {
-        // Release 0.5.0 may follow, which removes a node without replacing the key.
+        // ONLY-FOR-0.5.0: that release may follow, and it removes a node without replacing the key.
         ask_for_new_key(root)?;
     } else if !is_stored {
         store_newest_key(root, key)?;
