@@ -9,7 +9,7 @@ use cias_host::files;
 use cias_host::outcome::ErrorClass;
 use cias_host::system::Sysroot;
 use cias_platform::cluster::durability;
-use cias_platform::cluster::snapshot::PmxcfsSnapshot;
+use cias_platform::cluster::snapshot::{PmxcfsSnapshot, SAVED_SNAPSHOT_FILE};
 use cias_platform::pmxcfs;
 use cias_platform::pmxcfs::cias::LEDGER_DIR;
 use cias_state::runtime;
@@ -54,7 +54,7 @@ pub fn read(root: &Sysroot) -> Result<Ledger> {
 
 /// The ledger in this node's saved copy of `/etc/pve`; `None` if that is missing or damaged.
 pub fn read_saved(root: &Sysroot) -> Option<Ledger> {
-    of_snapshot(&PmxcfsSnapshot::load_saved(root)?)
+    of_snapshot(&SAVED_SNAPSHOT_FILE.read(root)?)
 }
 
 /// The ledger in a copy of `/etc/pve`; `None` if it is damaged.

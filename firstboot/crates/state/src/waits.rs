@@ -5,12 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::Result;
-use cias_host::files;
 use cias_host::system::Sysroot;
+use cias_platform::json_file::{JsonFile, Lenient};
 use serde::{Deserialize, Serialize};
 
 /// Outlives the agent, but not the boot.
-const WAITS_FILE: &str = "/run/cias/waits.json";
+static WAITS_FILE: JsonFile<WaitRecord, Lenient> = JsonFile::local("/run/cias/waits.json", 0o644);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WaitRecord {
@@ -26,10 +26,10 @@ pub struct WaitRecord {
 
 impl WaitRecord {
     pub fn read(root: &Sysroot) -> Self {
-        root.read_json(WAITS_FILE).unwrap_or_default()
+        WAITS_FILE.read_or_default(root)
     }
 
     pub fn write(&self, root: &Sysroot) -> Result<()> {
-        files::write(&root.path(WAITS_FILE), serde_json::to_vec(self)?, 0o644)
+        WAITS_FILE.write(root, self)
     }
 }

@@ -7,8 +7,9 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use cias_host::system::Sysroot;
-use cias_host::{files, wait};
+use cias_host::wait;
 use cias_platform::cluster::liveness;
+use cias_platform::json_file::{JsonFile, Replaceable};
 use cias_platform::pmxcfs;
 use cias_platform::pmxcfs::cias::{MAILED_SITE_PROBLEMS, MORE_SITE_PROBLEMS};
 use cias_status_page::promises::{Problem, PromiseState};
@@ -16,7 +17,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::probes::{Scope, backups};
 
-const MAILED_NODE_PROBLEMS: &str = "/var/lib/cias/mailed-problems.json";
+static MAILED_NODE_PROBLEMS: JsonFile<MailedProblems, Replaceable> =
+    JsonFile::local("/var/lib/cias/mailed-problems.json", 0o600);
 
 /// `/etc/pve` blocks for less than this when a node dies.
 const ACCESS_TIMEOUT: Duration = Duration::from_secs(30);
@@ -62,8 +64,7 @@ impl RecordFiles {
             let parse =
                 |text: &str| serde_json::from_str::<MailedProblems>(text).unwrap_or_default();
             if scope == Scope::Node {
-                let text = files::read_editable(&root.path(MAILED_NODE_PROBLEMS))?;
-                return Ok(parse(&text.unwrap_or_default()));
+                return MAILED_NODE_PROBLEMS.read_or_default(root);
             }
             let mut mailed = parse(&pmxcfs::read_or_empty(root, MAILED_SITE_PROBLEMS)?);
             // Releases 0.4.0 and 0.5.0 have stored some of the problems in a second file.
@@ -75,11 +76,7 @@ impl RecordFiles {
     pub(crate) fn write(&self, root: &Sysroot, scope: Scope, mailed: MailedProblems) -> Result<()> {
         self.access(root, move |root| {
             if scope == Scope::Node {
-                return files::write(
-                    &root.path(MAILED_NODE_PROBLEMS),
-                    serde_json::to_vec(&mailed)?,
-                    0o600,
-                );
+                return MAILED_NODE_PROBLEMS.write(root, &mailed);
             }
             liveness::refuse_false_quorum(root)?;
             pmxcfs::write_shared(

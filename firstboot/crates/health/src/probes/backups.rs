@@ -19,6 +19,7 @@ use cias_platform::cluster::liveness;
 use cias_platform::guests::list::GuestList;
 use cias_platform::guests::volume::LOCAL_STORAGE_PATH;
 use cias_platform::guests::{BACKUP_PROGRAM, GuestKind, config};
+use cias_platform::json_file::{JsonFile, Strict};
 use cias_platform::pmxcfs;
 use cias_platform::pmxcfs::cias::OWED_BACKUPS_DIR;
 use cias_platform::storage::Storage;
@@ -162,7 +163,7 @@ impl Check for Backups {
         };
         let mut alerts = BTreeSet::new();
         for peer in cias_cluster::peers::all(root)? {
-            let accounts = read_accounts(root, &peer.name)?;
+            let accounts = accounts_file(&peer.name).read_or_default(root)?;
             alerts.extend(accounts.into_values().flat_map(|it| it.alerts));
         }
         self.alerts_of_others = alerts.into_iter().filter(|id| !is_own(id)).collect();
@@ -179,7 +180,7 @@ fn check(system: &System, node: &ProbedNode) -> Result<Outcome> {
     let me = &node.identity.name;
     let mut jobs = enabled_jobs(root)?;
     jobs.retain(|(_, job)| job.contains_key("schedule"));
-    let recorded = read_accounts(root, me)?;
+    let recorded = accounts_file(me).read_or_default(root)?;
 
     let mut own_guests = BTreeMap::new();
     for kind in GuestKind::ALL {
@@ -215,7 +216,7 @@ fn check(system: &System, node: &ProbedNode) -> Result<Outcome> {
     }
 
     if accounts != recorded && liveness::is_writable(root) {
-        pmxcfs::write_shared(&root.path(&record_path(me)), serde_json::to_vec(&accounts)?)?;
+        accounts_file(me).write(root, &accounts)?;
     }
     Ok((!jobs.is_empty()).then_some(problems))
 }
@@ -242,12 +243,8 @@ fn accounts_of_all_nodes(root: &Sysroot) -> Result<Vec<(u32, GuestAccount)>> {
     Ok(files.into_iter().filter_map(read).flatten().collect())
 }
 
-fn record_path(node: &str) -> String {
-    format!("{OWED_BACKUPS_DIR}/{node}.json")
-}
-
-fn read_accounts(root: &Sysroot, node: &str) -> Result<Accounts> {
-    Ok(root.try_read_json(&record_path(node))?.unwrap_or_default())
+fn accounts_file(node: &str) -> JsonFile<Accounts, Strict> {
+    JsonFile::shared_at(format!("{OWED_BACKUPS_DIR}/{node}.json"))
 }
 
 /// The accounts of guests that have moved to a node which has none for them yet.
@@ -262,7 +259,9 @@ fn accounts_to_hand_over(
         .filter(|(id, _)| !own_guests.contains_key(id))
     {
         if let Some(guest) = GuestList::read(root)?.ids.get(id)
-            && !read_accounts(root, &guest.node)?.contains_key(id)
+            && !accounts_file(&guest.node)
+                .read_or_default(root)?
+                .contains_key(id)
         {
             kept.insert(*id, account.clone());
         }
@@ -274,7 +273,7 @@ fn accounts_to_hand_over(
 fn inherited_account(root: &Sysroot, id: u32) -> Result<GuestAccount> {
     let mut accounts = Vec::new();
     for peer in cias_cluster::peers::all(root)? {
-        accounts.extend(read_accounts(root, &peer.name)?.remove(&id));
+        accounts.extend(accounts_file(&peer.name).read_or_default(root)?.remove(&id));
     }
     Ok(accounts
         .into_iter()
@@ -557,7 +556,7 @@ mod tests {
             json!([peer("a"), peer("b")]),
         );
         let account = json!({"schedules": ["02:00"], "since": 1_768_478_400});
-        write(&record_path("a"), json!({"101": account}));
+        write(accounts_file("a").path(), json!({"101": account}));
 
         // Returns the problems of the node `name`, and after a slash the ids that it must not alert for.
         let probe = PROBES.iter().find(|it| it.name == "backups").unwrap();
@@ -756,7 +755,7 @@ mod tests {
             found.unwrap();
         }
         let record = serde_json::to_vec(&accounts).unwrap();
-        std::fs::write(root.path(&record_path("a")), record).unwrap();
+        std::fs::write(root.path(accounts_file("a").path()), record).unwrap();
 
         let two_hours_ago = search.utc_now - 2 * 3600;
         assert_eq!(local_backups(&root).unwrap(), [(101, two_hours_ago)]);

@@ -5,13 +5,14 @@ use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;
 
 use anyhow::{Context, Result};
-use cias_host::files;
 use cias_host::system::Sysroot;
 use serde::{Deserialize, Serialize};
 
+use crate::json_file::{JsonFile, Lenient};
 use crate::pmxcfs;
 
-pub const SAVED_SNAPSHOT_FILE: &str = "/var/lib/cias/etc-pve.json";
+pub static SAVED_SNAPSHOT_FILE: JsonFile<PmxcfsSnapshot, Lenient> =
+    JsonFile::local("/var/lib/cias/etc-pve.json", 0o600);
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SnapshotFile {
@@ -77,14 +78,9 @@ impl PmxcfsSnapshot {
             .unwrap_or_default()
     }
 
-    /// The snapshot that this node has saved.
-    pub fn load_saved(root: &Sysroot) -> Option<Self> {
-        root.read_json(SAVED_SNAPSHOT_FILE)
-    }
-
     /// When the saved snapshot last changed.
     pub fn saved_at(root: &Sysroot) -> Option<std::time::SystemTime> {
-        root.path(SAVED_SNAPSHOT_FILE)
+        root.path(SAVED_SNAPSHOT_FILE.path())
             .metadata()
             .ok()?
             .modified()
@@ -94,11 +90,7 @@ impl PmxcfsSnapshot {
     /// Saves the snapshot on this node, unless it has no ledger.
     pub fn save(&self, root: &Sysroot) -> Result<()> {
         if self.has_ledger() {
-            files::write_if_changed(
-                &root.path(SAVED_SNAPSHOT_FILE),
-                serde_json::to_vec(self)?,
-                0o600,
-            )?;
+            SAVED_SNAPSHOT_FILE.write_if_changed(root, self)?;
         }
         Ok(())
     }

@@ -11,7 +11,7 @@ use anyhow::{Context, Result, ensure};
 use cias_gateway::sealed::Sealed;
 use cias_host::system::Sysroot;
 use cias_host::{files, hex, wait};
-use cias_platform::cluster::snapshot::{PmxcfsSnapshot, SnapshotFile};
+use cias_platform::cluster::snapshot::{PmxcfsSnapshot, SAVED_SNAPSHOT_FILE, SnapshotFile};
 use cias_platform::pmxcfs::{self, cias};
 use cias_site::region::keyed_hash;
 use cias_site::{Site, installed};
@@ -111,7 +111,8 @@ pub struct SiteSettings {
 impl SiteSettings {
     /// Uses the node's saved copy of `/etc/pve`, because the real one may hang.
     pub(super) fn read(root: &Sysroot) -> Result<Self> {
-        let mut etc_pve = PmxcfsSnapshot::load_saved(root)
+        let mut etc_pve = SAVED_SNAPSHOT_FILE
+            .read(root)
             .context("this node has no readable copy of /etc/pve")?;
         add_missing_creation_record(root, &mut etc_pve);
 

@@ -18,7 +18,7 @@ use cias_master::action_outcome::ActionOutcome;
 use cias_master::bring_up;
 use cias_platform::cluster::liveness::{self, NotLive};
 use cias_platform::cluster::members::{Members, is_cluster_configured};
-use cias_platform::cluster::snapshot::PmxcfsSnapshot;
+use cias_platform::cluster::snapshot::{PmxcfsSnapshot, SAVED_SNAPSHOT_FILE};
 use cias_platform::cluster::{self, durability, ha_fencing, pvecm, stack};
 use cias_platform::guests::{GuestKind, datasets, host, local, lvm};
 use cias_platform::json_file::{JsonFile, Strict};
@@ -82,7 +82,7 @@ fn read_holdings(local_node: &LocalNode) -> Result<NodeHoldings> {
     };
 
     let files = live
-        .or_else(|| PmxcfsSnapshot::load_saved(root))
+        .or_else(|| SAVED_SNAPSHOT_FILE.read(root))
         .unwrap_or_default();
     // If this node's disks went unseen, its guests would follow leftovers on another.
     let local_guests = guests_with_local_disks(local_node.system, &files)?;
