@@ -260,6 +260,26 @@ mod tests {
     }
 
     #[test]
+    fn no_node_is_asked_if_an_interrupted_restart_has_left_both_daemons_running() {
+        let tree = quorate_member();
+        let root = tree.root();
+        let fake = Fake::default();
+        let fault = StackFault::RestartInterrupted;
+        let finish = || restart(&fake.on(tree.root()), &example_site(), fault);
+        put(&root.path(stack::RESTART_MARKER), "");
+        put(&root.path("/etc/init.d/pveproxy"), "x");
+
+        // The doctor can ask nobody, because this node has no journal.
+        put(&root.path("/proc/7/cmdline"), "pmxcfs\0");
+        finish().unwrap_err();
+        assert_eq!(fake.lines(), [""; 0]);
+
+        put(&root.path("/proc/8/cmdline"), "corosync\0-f\0");
+        finish().unwrap();
+        assert!(fake.lines().contains(&"service pveproxy restart".into()));
+    }
+
+    #[test]
     fn a_join_or_an_operation_holds_the_restart_back() {
         let tree = quorate_member();
         for (path, work) in CONFLICTING_LOCKS {

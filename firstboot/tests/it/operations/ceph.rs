@@ -293,6 +293,22 @@ fn a_removal_that_was_cut_short_takes_the_rest_out_of_ceph() {
     );
 }
 
+#[test]
+fn what_a_removal_leaves_in_ceph_is_a_finding_until_it_is_repeated() {
+    let node = ceph_master(&[Alive, ShutDown]);
+    stop_daemons_of_c(&node);
+    forget(&node, "c");
+    let unfinished = || cias_state::unfinished::begun_on(&node.root(), "a").unwrap();
+
+    let failure = node.put("fails-crush", "");
+    assert_prints(&node, "remove c --yes", 1, &["still in Ceph"]);
+    assert_eq!(unfinished(), ["cias remove c"]);
+
+    std::fs::remove_file(failure).unwrap();
+    assert_prints(&node, "remove c --yes", 0, &["c has no part in Ceph"]);
+    assert_eq!(unfinished(), [""; 0]);
+}
+
 /// Ends the collector even if the test fails.
 pub(super) struct Collector(pub(super) std::process::Child);
 

@@ -158,7 +158,7 @@ pub(super) fn check_maintenance(system: &System, _: &ProbedNode) -> Result<Outco
 #[cfg(test)]
 mod tests {
     use cias_host::testing::Tree;
-    use cias_host::testing::cluster::put;
+    use cias_host::testing::cluster::{join, put};
     use cias_platform::programs::Fake;
 
     use super::super::{example_node, summary};
@@ -201,5 +201,17 @@ mod tests {
             let _lock = files::lock_blocking(&system.root.path(COORDINATOR_LOCK)).unwrap();
             assert_eq!(summary(check_commands(&system, &node)), "");
         }
+    }
+
+    #[test]
+    fn nobody_is_told_to_remove_a_node_that_has_joined_again() {
+        let tree = Tree::from_text("");
+        let root = tree.root();
+        put(&root.path("/etc/pve/priv/cias/unfinished/cias_remove_b"), "a");
+        let commands = || begun_commands(&root, &example_node()).unwrap();
+        assert_eq!(commands(), ["cias remove b"]);
+
+        join(tree.path(), "a", 1, &[("a", 1), ("b", 1)]);
+        assert_eq!(commands(), [""; 0]);
     }
 }

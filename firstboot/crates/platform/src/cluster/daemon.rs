@@ -207,6 +207,25 @@ mod tests {
     }
 
     #[test]
+    fn a_restart_stays_unfinished_while_cman_does_not_start_beside_a_new_pmxcfs() {
+        use crate::cluster::stack;
+
+        let tree = quorate_member();
+        let root = tree.root();
+        put(&root.path(RESTART_MARKER), "");
+        let without_cluster = r#"{"nodename": "a", "version": 0}"#;
+        put(&root.path(pmxcfs::MEMBERS_FILE), without_cluster);
+
+        let fake = Fake::default().fails("service cman start", 1, "no such node");
+        assert_fails(
+            stack::finish_restart(&fake.on(tree.root())),
+            ErrorClass::Failed,
+            "cman does not start",
+        );
+        assert!(stack::is_restart_interrupted(&root));
+    }
+
+    #[test]
     fn a_start_counts_once_cman_runs_and_pmxcfs_takes_writes() {
         let tree = quorate_member();
         let root = tree.root();

@@ -933,26 +933,68 @@ mod tests {
         }
     }
 
+    /// A cluster of 0.5.0 with a second node, which backs up to a NAS without a limit.
+    fn two_nodes_with_a_nas() -> (Tree, DefineStorages) {
+        let tree = cluster_of_0_5_0("1");
+        let root = tree.root();
+        let me = json!({"name": "m", "fqdn": "m", "address": "10.254.0.1"});
+        let state = json!({"schema": 1, "stages": [], "place": me});
+        let members = json!([{"name": "n", "address": "10.254.1.1", "in_maintenance": false}]);
+        for (file, content) in [(journal::JOURNAL_FILE, state), (peers::PEERS_FILE, members)] {
+            files::create_dir(files::parent_dir(&root.path(file)), 0o755).unwrap();
+            std::fs::write(root.path(file), content.to_string()).unwrap();
+        }
+        let mut step = storages();
+        step.site.backup.storage = Some("nas-1".to_owned());
+        (tree, step)
+    }
+
+    /// The `vzdump.conf` of the other node, and the limits that follow from it.
+    const LIMITS_BY_OTHER_NODE: [(&str, &str); 2] = [
+        ("#maxfiles: 9\n", "5 2 / 0 0"),
+        ("maxfiles: 9\n", "5 - / 0 0"),
+    ];
+
     #[test]
     fn an_upgrade_keeps_the_limit_that_another_node_has_for_a_nas() {
-        // grep has found no limit, it has found one, and the node does not answer.
-        for (code, wanted) in [(0, "5 2 / 0 0"), (1, "5 - / 0 0"), (255, "5 - / 0 0")] {
-            let tree = cluster_of_0_5_0("1");
-            let root = tree.root();
-            let me = json!({"name": "m", "fqdn": "m", "address": "10.254.0.1"});
-            let state = json!({"schema": 1, "stages": [], "place": me});
-            let members = json!([{"name": "n", "address": "10.254.1.1", "in_maintenance": false}]);
-            for (file, content) in [(journal::JOURNAL_FILE, state), (peers::PEERS_FILE, members)] {
-                files::create_dir(files::parent_dir(&root.path(file)), 0o755).unwrap();
-                std::fs::write(root.path(file), content.to_string()).unwrap();
-            }
-            let mut step = storages();
-            step.site.backup.storage = Some("nas-1".to_owned());
-
-            let fake = pvesm(&tree).fails("ssh", code, "");
+        for (conf, wanted) in LIMITS_BY_OTHER_NODE {
+            let (tree, step) = two_nodes_with_a_nas();
+            let fake = pvesm(&tree).prints("ssh", conf);
             run_step_to_completion(&step, &fake.on(tree.root())).unwrap();
-            assert_eq!(limits(&tree), wanted, "{code}");
+            assert_eq!(limits(&tree), wanted, "{conf}");
         }
+    }
+
+    #[test]
+    fn a_node_that_has_not_told_its_limit_is_a_warning_and_is_asked_again() {
+        // The node does not answer, or cannot read its file.
+        for code in [255, 1] {
+            for (conf, wanted) in LIMITS_BY_OTHER_NODE {
+                let (tree, step) = two_nodes_with_a_nas();
+                let warnings_after = |fake: Fake| {
+                    let system = fake.on(tree.root());
+                    run_step_to_completion(&step, &system).unwrap();
+                    step.check(&system).unwrap().warnings.concat()
+                };
+
+                let warning = warnings_after(pvesm(&tree).fails("ssh", code, ""));
+                assert!(warning.contains("vzdump.conf of n"), "{warning}");
+                assert_eq!(limits(&tree), "5 - / 0 0");
+                let nas = &defined_storages(&tree.root()).unwrap()["nas-1"];
+                assert!(!nas.properties.contains_key("maxfiles"));
+
+                assert_eq!(warnings_after(pvesm(&tree).prints("ssh", conf)), "");
+                assert_eq!(limits(&tree), wanted, "{conf}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_change_of_the_gateway_vm_does_not_override_the_limit_of_another_node() {
+        let (tree, step) = two_nodes_with_a_nas();
+        let fake = Fake::default().prints("ssh", "maxfiles: 9\n");
+        sync_gateway_backup_job(&fake.on(tree.root()), &step.site).unwrap();
+        assert_eq!(limits(&tree), "5 - / 1 5");
     }
 
     #[test]

@@ -20,6 +20,7 @@ use anyhow::{Result, ensure};
 use cias_cluster::peers;
 use cias_host::mounts;
 use cias_host::outcome::ErrorClass;
+use cias_host::system::Sysroot;
 use cias_platform::interruption;
 use cias_platform::storage::MOOSEFS_MOUNT_POINT;
 use cias_state::unfinished::REPAIR_MARKER;
@@ -244,8 +245,7 @@ fn execute(
         "the chunks have changed since the plan was made, and nothing was replaced: run the command again"
     );
 
-    // After a restart a damaged copy passes for valid, which ends the finding about its file.
-    interruption::marked(local_node.root, REPAIR_MARKER, || {
+    unfinished_until_done(local_node.root, || {
         for (node, exchange) in plan.exchanges {
             // What was written during the last restart has only one copy.
             nodes.wait_for_second_copies(local_node)?;
@@ -268,6 +268,11 @@ fn execute(
     Ok(plan.report)
 }
 
+/// After a restart a damaged copy passes for valid, which ends the finding about its file.
+fn unfinished_until_done(root: &Sysroot, work: impl FnOnce() -> Result<()>) -> Result<()> {
+    interruption::marked(root, REPAIR_MARKER, work)
+}
+
 /// What the metadata server now has in the places of `chunks`, which are grouped by file.
 fn current_state(local_node: &LocalNode, chunks: &[FileChunk]) -> Result<Vec<FileChunk>> {
     let mut current = Vec::new();
@@ -283,4 +288,22 @@ fn current_state(local_node: &LocalNode, chunks: &[FileChunk]) -> Result<Vec<Fil
         );
     }
     Ok(current)
+}
+
+#[cfg(test)]
+mod tests {
+    use cias_host::testing::Tree;
+
+    use super::*;
+
+    #[test]
+    fn a_repair_that_loses_a_node_stays_unfinished() {
+        let tree = Tree::from_text("/var/lib/cias/\n");
+        let root = tree.root();
+        unfinished_until_done(&root, || anyhow::bail!("b does not answer")).unwrap_err();
+        assert!(root.exists(REPAIR_MARKER));
+
+        unfinished_until_done(&root, || Ok(())).unwrap();
+        assert!(!root.exists(REPAIR_MARKER));
+    }
 }

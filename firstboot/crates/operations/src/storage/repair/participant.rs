@@ -10,7 +10,7 @@ use anyhow::{Context, Result, ensure};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use cias_cluster::peers;
-use cias_host::system::Sysroot;
+use cias_host::system::{Sysroot, System};
 use cias_host::wait::within;
 use cias_host::{files, mounts};
 use cias_state::journal::JOURNAL_LOCK_FILE;
@@ -242,9 +242,14 @@ pub(crate) fn exchange(local_node: &LocalNode, exchange: &ChunkExchange) -> Resu
         ));
     }
 
-    MfsDaemon::Chunkserver.stop(local_node.system)?;
+    move_files_during_restart(local_node.system, exchange)
+}
+
+fn move_files_during_restart(system: &System, exchange: &ChunkExchange) -> Result<()> {
+    let root = &system.root;
+    MfsDaemon::Chunkserver.stop(system)?;
     let moved = move_files(root, exchange);
-    MfsDaemon::Chunkserver.start(local_node.system)?;
+    MfsDaemon::Chunkserver.start(system)?;
     moved
 }
 
@@ -282,7 +287,11 @@ fn move_files(root: &Sysroot, exchange: &ChunkExchange) -> Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use cias_host::failpoint;
+    use cias_host::runner::Output;
     use cias_host::testing::Tree;
+    use cias_host::testing::cluster::put;
+    use cias_platform::programs::Fake;
 
     use super::*;
 
@@ -329,6 +338,53 @@ mod tests {
 
         move_files(&tree.root(), &exchange).unwrap();
         assert_eq!(contents(&tree.root()), ["repaired", "damaged"]);
+    }
+
+    /// A running chunkserver. Each start writes what it finds of [`COPY`] to `/served`.
+    fn chunkserver(tree: &Tree) -> Fake {
+        let [on_stop, on_start, on_test] = [(); 3].map(|()| tree.root());
+        Fake::default()
+            .does("mfschunkserver stop", move || {
+                put(&on_stop.path("/stopped"), "");
+                put(&on_stop.path("/data/disk1/.chunkdb"), "damaged");
+            })
+            .does("mfschunkserver start", move || {
+                let found = on_start.read_trimmed("/data/disk1/.chunkdb");
+                let found = found.or(on_start.read_trimmed(COPY));
+                put(&on_start.path("/served"), found.unwrap_or_default());
+                std::fs::remove_file(on_start.path("/stopped")).unwrap();
+            })
+            .answers("mfschunkserver test", move |_| Output {
+                stdout: if on_test.exists("/stopped") {
+                    String::new()
+                } else {
+                    "mfschunkserver pid: 7".to_owned()
+                },
+                ..Output::default()
+            })
+    }
+
+    #[test]
+    fn no_kill_lets_the_chunkserver_start_with_the_damaged_copy() {
+        for point in 0.. {
+            let (tree, exchange) = prepared();
+            let fake = chunkserver(&tree);
+            let system = fake.on(tree.root());
+            let was_cut = failpoint::cut_at(point, || {
+                move_files_during_restart(&system, &exchange).unwrap();
+            });
+            if system.root.exists("/stopped") {
+                MfsDaemon::Chunkserver.start(&system).unwrap();
+            }
+
+            let served = system.root.read_trimmed("/served").unwrap_or_default();
+            assert_ne!(served, "damaged", "{point}");
+            assert_eq!(contents(&system.root).last().unwrap(), "damaged", "{point}");
+            if !was_cut {
+                assert_eq!(served, "repaired");
+                break;
+            }
+        }
     }
 
     #[test]
