@@ -87,7 +87,13 @@ pub(super) fn run(rack: &mut Rack) -> Result<()> {
 pub(super) fn with_kills(rack: &mut Rack) -> Result<()> {
     create_files(rack)?;
     damage_copies(rack)?;
-    run_with_kills(rack, 1, &format!("cias repair {IMAGES}/decayed --yes"))?;
+    // A kill may leave a chunkserver stopped until the agent's next check.
+    let command = format!("cias repair {IMAGES}/decayed");
+    let line = format!(
+        "sh -c 'for try in $(seq 60); do {command} --dry-run | grep \"may be with the chunkserver\" || break; \
+         sleep 1; done; {command} --yes'"
+    );
+    run_with_kills(rack, 1, &line)?;
     assert_content(rack, "decayed", "/root/data")
 }
 

@@ -16,7 +16,7 @@ use nix::fcntl::Flock;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use super::{MFS_DATA_DIR, quiet_stop};
+use super::{MFS_DATA_DIR, old_copies, quiet_stop};
 
 /// How long a daemon may take to start or stop. The metadata server loads or saves all metadata in
 /// that time.
@@ -205,6 +205,10 @@ impl MfsDaemon {
         // The failover manager holds and restarts the metalogger of a node that shuts down, too.
         if should_run && !system.root.exists(&self.hold_marker()) {
             mark_services_resumed(&system.root)?;
+        }
+
+        if self == Self::Chunkserver && should_run && self.pid(&system.root).is_none() {
+            old_copies::remove_recorded(&system.root);
         }
 
         let mut command = self.command(arguments);

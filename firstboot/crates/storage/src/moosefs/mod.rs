@@ -34,6 +34,7 @@ pub(crate) mod merged_log;
 pub mod metadata;
 pub mod mount_point;
 pub mod noexec;
+pub mod old_copies;
 pub mod old_mount;
 pub mod open_mounts;
 pub(crate) mod parse;

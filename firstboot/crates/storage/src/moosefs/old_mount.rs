@@ -28,7 +28,7 @@ const HARD_MOUNT_MARKER: &str = "/run/cias/mount-is-hard";
 /// Holds the version of the package whose program serves the mount.
 const MOUNT_VERSION_FILE: &str = "/run/cias/mount-version";
 
-/// Written after the [`HARD_MOUNT_MARKER`] if the mount is given the key file. 
+/// Written after the [`HARD_MOUNT_MARKER`] if the mount is given the key file.
 /// ONLY-FOR-0.5.0: it renews only that marker when it mounts, so this one counts only if it is not older.
 const KEYED_MOUNT_MARKER: &str = "/run/cias/mount-has-key-file";
 

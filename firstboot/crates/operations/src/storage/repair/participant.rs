@@ -20,6 +20,7 @@ use cias_storage::moosefs::chunk_file::{
     self, BLOCKS_PER_CHUNK, BlockChecksums, ChunkReader, ChunkWriter,
 };
 use cias_storage::moosefs::daemon::MfsDaemon;
+use cias_storage::moosefs::old_copies::{self, CHUNK_LIST, OldCopy};
 use cias_storage::moosefs::rival;
 use nix::sys::statvfs::{FsFlags, statvfs};
 
@@ -247,6 +248,13 @@ pub(crate) fn exchange(local_node: &LocalNode, exchange: &ChunkExchange) -> Resu
 
 fn move_files_during_restart(system: &System, exchange: &ChunkExchange) -> Result<()> {
     let root = &system.root;
+    let old_copy = |copy: &CopyLocation| OldCopy {
+        disk: copy.disk.clone(),
+        path: copy.path.clone(),
+        inode: copy.inode,
+    };
+    old_copies::record(root, exchange.set_aside.iter().map(old_copy))?;
+
     MfsDaemon::Chunkserver.stop(system)?;
     let moved = move_files(root, exchange);
     MfsDaemon::Chunkserver.start(system)?;
@@ -257,9 +265,8 @@ fn move_files(root: &Sysroot, exchange: &ChunkExchange) -> Result<()> {
     let old_disks = exchange.set_aside.iter().map(|copy| &copy.disk);
     let new_disks = exchange.install.iter().map(|recipe| &recipe.disk);
     let disks: BTreeSet<_> = old_disks.chain(new_disks).collect();
-    // The chunkserver would trust this list of its chunks.
     for disk in &disks {
-        files::remove(&root.path(disk).join(".chunkdb"))?;
+        files::remove(&root.path(disk).join(CHUNK_LIST))?;
     }
 
     for copy in &exchange.set_aside {
@@ -310,7 +317,7 @@ mod tests {
             sources: Vec::new(),
         };
         let tree = Tree::from_text(&format!(
-            "{COPY} = damaged\n{} = repaired\n",
+            "/var/lib/cias/\n{COPY} = damaged\n{} = repaired\n",
             staged_path(&recipe)
         ));
         let location = copies(&tree.root()).remove(0).location;
