@@ -18,10 +18,9 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use cias_cluster::peers;
-use cias_host::mounts;
 use cias_host::outcome::ErrorClass;
 use cias_host::system::Sysroot;
-use cias_platform::interruption;
+use cias_host::{files, mounts};
 use cias_platform::storage::MOOSEFS_MOUNT_POINT;
 use cias_state::unfinished::REPAIR_MARKER;
 use cias_storage::moosefs::detect;
@@ -65,7 +64,7 @@ pub fn run(
         ));
     }
     if plan.exchanges.is_empty() && confirmation != Confirmation::DryRun {
-        cias_host::files::remove(&local_node.root.path(REPAIR_MARKER))?;
+        files::remove(&local_node.root.path(REPAIR_MARKER))?;
     }
     if plan.report.lines().is_empty() {
         return Ok(OperationReport::from_steps(["no chunk lacks a valid copy"]));
@@ -95,6 +94,9 @@ pub fn compare_copies(
     }
 
     let plan = compare::plan(local_node, &nodes, &paths, distrusted.as_deref())?;
+    if distrusted.is_some() && plan.exchanges.is_empty() && confirmation != Confirmation::DryRun {
+        files::remove(&local_node.root.path(REPAIR_MARKER))?;
+    }
     if plan.report.lines().is_empty() {
         return end_warnings(local_node, &paths, confirmation);
     }
@@ -254,23 +256,30 @@ fn execute(
             local_node.request(&peer, request::ExchangeChunks(exchange))?;
             StorageNodes::when_settled(local_node, &nodes.connected)?;
         }
-        Ok(())
+        wait_until_whole(local_node, &plan.repaired)
     })?;
+    Ok(plan.report)
+}
+
+/// Makes the repair a finding until `work` has succeeded. After a restart a damaged copy passes for
+/// valid, which ends the finding about its file, and any error may be the death of another node.
+fn unfinished_until_done(root: &Sysroot, work: impl FnOnce() -> Result<()>) -> Result<()> {
+    let marker = root.path(REPAIR_MARKER);
+    files::write(&marker, "", 0o644)?;
+    work()?;
+    files::remove(&marker)
+}
+
+fn wait_until_whole(local_node: &LocalNode, repaired: &[FileChunk]) -> Result<()> {
     local_node.wait_for(
         "MooseFS to accept the repaired chunks",
         SETTLE_TIMEOUT,
         || {
-            let chunks = current_state(local_node, &plan.repaired).ok()?;
+            let chunks = current_state(local_node, repaired).ok()?;
             let is_whole = |chunk: &FileChunk| !chunk.is_missing() && !chunk.has_different_copies;
             chunks.iter().all(is_whole).then_some(())
         },
-    )?;
-    Ok(plan.report)
-}
-
-/// After a restart a damaged copy passes for valid, which ends the finding about its file.
-fn unfinished_until_done(root: &Sysroot, work: impl FnOnce() -> Result<()>) -> Result<()> {
-    interruption::marked(root, REPAIR_MARKER, work)
+    )
 }
 
 /// What the metadata server now has in the places of `chunks`, which are grouped by file.
