@@ -88,15 +88,7 @@ fn prepare_restart(system: &System, site: &Site, fault: StackFault) -> Result<Ve
 
     // Check before locking: asking the nodes takes seconds, in which a command that the
     // administrator types should not find the locks taken.
-    let findings = doctor::examine(root, site)?;
-    let me = journal::read_identity(root)?.name;
-    let obstacle = match fault {
-        StackFault::CorosyncEnded => compare::obstacle_to_corosync_start(&findings, &me),
-        StackFault::PmxcfsEnded => compare::obstacle_to_pmxcfs_start(&findings, &me),
-        StackFault::PmxcfsStuck => compare::obstacle_to_pmxcfs_restart(&findings, &me),
-        StackFault::RestartInterrupted => compare::doubt_about_history(&findings, &me),
-    };
-    if let Some(obstacle) = obstacle {
+    if let Some(obstacle) = find_obstacle(root, site, fault)? {
         return Err(
             ErrorClass::TryLater.error(format!("{obstacle}; `cias doctor` shows all findings"))
         );
@@ -105,6 +97,22 @@ fn prepare_restart(system: &System, site: &Site, fault: StackFault) -> Result<Ve
     let locks = lock_out_other_work(root)?;
     check_not_stopped_on_purpose(system, site)?;
     Ok(locks)
+}
+
+fn find_obstacle(root: &Sysroot, site: &Site, fault: StackFault) -> Result<Option<String>> {
+    // Only services such as pveproxy are left to start then, so no databases meet.
+    if fault == StackFault::RestartInterrupted && stack::is_running(root) {
+        return Ok(None);
+    }
+
+    let findings = doctor::examine(root, site)?;
+    let me = journal::read_identity(root)?.name;
+    Ok(match fault {
+        StackFault::CorosyncEnded => compare::obstacle_to_corosync_start(&findings, &me),
+        StackFault::PmxcfsEnded => compare::obstacle_to_pmxcfs_start(&findings, &me),
+        StackFault::PmxcfsStuck => compare::obstacle_to_pmxcfs_restart(&findings, &me),
+        StackFault::RestartInterrupted => compare::doubt_about_history(&findings, &me),
+    })
 }
 
 /// Brings a node back into its cluster that has missed an edit of the configuration, or whose

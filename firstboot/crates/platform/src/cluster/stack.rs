@@ -11,7 +11,7 @@ use cias_host::wait::Wait;
 use cias_host::{files, logging, mounts};
 
 use super::members::Members;
-use super::{daemon, liveness, pmxcfs_crash, processes};
+use super::{conf, daemon, liveness, pmxcfs_crash, processes};
 use crate::init::{self, ServiceAction};
 use crate::interruption;
 use crate::pmxcfs::MOUNT_POINT;
@@ -151,6 +151,11 @@ pub fn is_restart_interrupted(root: &Sysroot) -> bool {
         && !root.exists(pmxcfs_crash::LOCAL_MODE_MARKER)
 }
 
+/// Whether both pmxcfs and the daemon run.
+pub fn is_running(root: &Sysroot) -> bool {
+    processes::is_running(root, "pmxcfs") && processes::is_running(root, "corosync")
+}
+
 /// Starts what an interrupted restart has left stopped. After a failure that is still due.
 pub fn finish_restart(system: &System) -> Result<()> {
     let root = &system.root;
@@ -168,6 +173,13 @@ pub fn finish_restart(system: &System) -> Result<()> {
     if !had_daemon {
         daemon::start_and_wait(system)?;
     }
+    // A new pmxcfs shows no cluster until the daemon has run, so that wait cannot tell.
+    ensure!(
+        processes::is_running(root, "corosync") || conf::configured_name(root).is_none(),
+        "{} does not start: {} shows why",
+        super::of(root).daemon(),
+        super::of(root).log_advice()
+    );
 
     // pveproxy publishes root's keys when it starts, so pmxcfs should have caught up.
     liveness::wait_until(system.runner, MOUNT_TIMEOUT, || liveness::is_writable(root))?;
