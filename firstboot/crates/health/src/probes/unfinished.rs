@@ -6,6 +6,7 @@ use cias_guests::set_aside;
 use cias_guests::takeover::site_maintenance;
 use cias_host::files;
 use cias_host::system::{Sysroot, System};
+use cias_platform::cluster::conf;
 use cias_platform::interruption;
 use cias_state::unfinished::{
     self, COORDINATOR_LOCK, DISK_ADDITION_MARKER, REBUILD_JOURNAL, RECOVERY_JOURNAL, REPAIR_MARKER,
@@ -74,7 +75,16 @@ pub(super) fn check_commands(system: &System, node: &ProbedNode) -> Result<Outco
 
 fn begun_commands(root: &Sysroot, node: &ProbedNode) -> Result<Vec<String>> {
     let me = &node.identity.name;
-    let mut commands = unfinished::begun_on(root, me)?;
+    let mut commands = Vec::new();
+    for command in unfinished::begun_on(root, me)? {
+        // A repeat would take out a node that has joined under that name since.
+        if let Some(name) = command.strip_prefix("cias remove ")
+            && conf::configured_nodes(root)?.iter().any(|it| it == name)
+        {
+            continue;
+        }
+        commands.push(command);
+    }
 
     // The record has the old and the new site key. With neither in use, a later rotation has run.
     let rotation = files::read_editable(&root.path(ROTATION_IN_PROGRESS))?;
@@ -207,7 +217,10 @@ mod tests {
     fn nobody_is_told_to_remove_a_node_that_has_joined_again() {
         let tree = Tree::from_text("");
         let root = tree.root();
-        put(&root.path("/etc/pve/priv/cias/unfinished/cias_remove_b"), "a");
+        put(
+            &root.path("/etc/pve/priv/cias/unfinished/cias_remove_b"),
+            "a",
+        );
         let commands = || begun_commands(&root, &example_node()).unwrap();
         assert_eq!(commands(), ["cias remove b"]);
 

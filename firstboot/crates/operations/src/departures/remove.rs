@@ -15,7 +15,7 @@ use cias_master::dead;
 use cias_platform::cluster::liveness;
 use cias_platform::cluster::members::Members;
 use cias_platform::guests::config;
-use cias_state::pause;
+use cias_state::{pause, unfinished};
 use cias_storage::ceph::removal::NodeRemoval;
 
 use super::forget::{self, ledger_entry, wait_until_offline};
@@ -74,14 +74,16 @@ pub fn run(
     let mut done = ask_master(local_node, name, guests)?;
 
     // A purge cannot be undone, so it waits until the Master has made sure that the node is dead.
+    let command = format!("cias remove {name}");
     if let Some(removal) = ceph {
+        // Once the OSDs and the monitor are gone, Ceph itself reports nothing of the rest.
+        unfinished::begin(local_node.root, &command, &local_node.identity.name)?;
         let line = removal.run(local_node.system).with_context(|| {
-            format!(
-                "{name} is out of the cluster but still in Ceph, and `cias remove {name}` goes on"
-            )
+            format!("{name} is out of the cluster but still in Ceph, and `{command}` goes on")
         })?;
         done.steps.push(line);
     }
+    unfinished::end(local_node.root, &command)?;
     Ok(done)
 }
 
