@@ -10,7 +10,7 @@ use cias_site::Site;
 use cias_site::zfs_pool::ZFS_POOL;
 use serde::{Deserialize, Serialize};
 
-use super::limits::{LimitHistory, LimitOwner, OtherLimits};
+use super::limits::{self, LimitHistory, LimitOwner, OtherLimits};
 use crate::backup::schedule::BackupStorages;
 
 /// The directory that Proxmox VE has on every node.
@@ -349,7 +349,9 @@ pub(super) fn plan_limits(
                 continue;
             }
         };
-        let limit = own_limit.cloned().or_else(|| others.of_node(api));
+        let limit = own_limit
+            .cloned()
+            .or_else(|| limits::of_node(api, others.vzdump_conf));
         let history = LimitHistory {
             id,
             limit: limit.as_ref(),
@@ -363,6 +365,9 @@ pub(super) fn plan_limits(
             .any(|entry| entry.name == id && entry.options.contains_key(property));
         let owner = match applied.limits.get(id) {
             _ if is_declared => LimitOwner::Administrator,
+            Some(LimitOwner::Unknown) if added.is_none() && limit.is_some() => {
+                LimitOwner::Administrator
+            }
             Some(owner) if added.is_none() => *owner,
             _ => history.owner(api),
         };
@@ -371,7 +376,7 @@ pub(super) fn plan_limits(
         let Some(rules) = &site.backup.retention else {
             continue;
         };
-        if id != target || is_declared {
+        if id != target || is_declared || owner == LimitOwner::Unknown {
             continue;
         }
         if owner != LimitOwner::Inherited

@@ -20,6 +20,8 @@ pub(super) enum LimitOwner {
     /// The storage has a limit that nobody has chosen. It goes once the jobs have theirs.
     Inherited,
     Jobs,
+    /// The storage has no limit, and a node has not told whether its `vzdump.conf` has one.
+    Unknown,
 }
 
 /// How many archives of each guest a job keeps on the storage `id`, unless the site says otherwise.
@@ -42,6 +44,14 @@ fn released_limit(api: &dyn StorageApi, id: &str) -> Option<String> {
     }
 }
 
+/// The limit that a node with this `vzdump_conf` applies to a storage that has none of its own.
+pub(super) fn of_node(api: &dyn StorageApi, vzdump_conf: &str) -> Option<String> {
+    vzdump_conf.lines().rev().find_map(|line| {
+        let value = line.strip_prefix(api.retention_property())?;
+        Some(value.strip_prefix(':')?.trim().to_owned())
+    })
+}
+
 /// What limits the archives, beside their storage.
 pub(super) struct OtherLimits<'a> {
     pub vzdump_conf: &'a str,
@@ -49,14 +59,6 @@ pub(super) struct OtherLimits<'a> {
 }
 
 impl OtherLimits<'_> {
-    /// The limit of a storage that has none of its own.
-    pub(super) fn of_node(&self, api: &dyn StorageApi) -> Option<String> {
-        self.vzdump_conf.lines().rev().find_map(|line| {
-            let value = line.strip_prefix(api.retention_property())?;
-            Some(value.strip_prefix(':')?.trim().to_owned())
-        })
-    }
-
     /// Whether there are jobs that write to the storage `id`, and all have our default limit.
     pub(super) fn are_default(&self, api: &dyn StorageApi, id: &str) -> bool {
         let default = api.retention(default_count(id));
@@ -131,7 +133,7 @@ pub(super) fn job_limit(
     match owners.get(id)? {
         LimitOwner::Inherited => Some(count),
         LimitOwner::Jobs if !has_other_limit => Some(count),
-        LimitOwner::Jobs | LimitOwner::Administrator => None,
+        LimitOwner::Jobs | LimitOwner::Administrator | LimitOwner::Unknown => None,
     }
 }
 

@@ -149,8 +149,39 @@ fn plan_jobs(root: &Sysroot, site: &Site) -> Result<Option<JobPlan>> {
     JobPlan::read(root, &settings, || was_set_up(root)).map(Some)
 }
 
+/// What the other nodes say about the limit in their `vzdump.conf`.
+enum NodeLimits {
+    NoneHasOne,
+    SomeHaveOne,
+    /// These nodes do not answer or cannot read the file, and the others have no limit.
+    Unknown(Vec<String>),
+}
+
+fn ask_for_limits(system: &System) -> Result<NodeLimits> {
+    let root = &system.root;
+    let print = format!("test ! -e {VZDUMP_CONF} || cat {VZDUMP_CONF}");
+    let mut silent = Vec::new();
+    for peer in peers::all(root)? {
+        if peer.name == journal::read_identity(root)?.name {
+            continue;
+        }
+        let ask = remote::ssh_command(system, &peer)?.arg(&print);
+        let answer = system.runner.output(&ask)?;
+        if answer.code != 0 {
+            silent.push(peer.name);
+        } else if limits::of_node(storage::of(root), &answer.stdout).is_some() {
+            return Ok(NodeLimits::SomeHaveOne);
+        }
+    }
+    Ok(if silent.is_empty() {
+        NodeLimits::NoneHasOne
+    } else {
+        NodeLimits::Unknown(silent)
+    })
+}
+
 /// On a storage without a limit, each node goes by its own `vzdump.conf`, which a job's limit would
-/// override. So such a storage is left to the administrator, unless all nodes say that they have none.
+/// override. So such a storage gets no limit of ours until all nodes say that they have none.
 fn keep_limits_of_nodes(system: &System, site: &Site) -> Result<()> {
     let root = &system.root;
     let property = storage::of(root).retention_property();
@@ -158,26 +189,27 @@ fn keep_limits_of_nodes(system: &System, site: &Site) -> Result<()> {
         return Ok(());
     };
     let (record, plan) = plan_storages(root, site)?;
+    let Some(&planned @ (LimitOwner::Inherited | LimitOwner::Unknown)) =
+        plan.applied.limits.get(id)
+    else {
+        return Ok(());
+    };
     let is_limitless = |it: &Storage| !it.properties.contains_key(property);
-    if plan.applied.limits.get(id) != Some(&LimitOwner::Inherited)
-        || !defined_storages(root)?.get(id).is_some_and(is_limitless)
-    {
+    if !defined_storages(root)?.get(id).is_some_and(is_limitless) {
         return Ok(());
     }
 
-    let search = format!("! grep -s ^{property}: {VZDUMP_CONF}");
-    for peer in peers::all(root)? {
-        if peer.name == journal::read_identity(root)?.name {
-            continue;
-        }
-        let ask = remote::ssh_command(system, &peer)?.arg(&search);
-        if system.runner.output(&ask)?.code != 0 {
-            let mut applied = record.applied.clone();
-            applied.limits.insert(id.clone(), LimitOwner::Administrator);
-            return record.update(root, &applied);
-        }
+    let owner = match ask_for_limits(system)? {
+        NodeLimits::NoneHasOne => LimitOwner::Inherited,
+        NodeLimits::SomeHaveOne => LimitOwner::Administrator,
+        NodeLimits::Unknown(_) => LimitOwner::Unknown,
+    };
+    if owner == planned {
+        return Ok(());
     }
-    Ok(())
+    let mut applied = record.applied.clone();
+    applied.limits.insert(id.clone(), owner);
+    record.update(root, &applied)
 }
 
 /// Takes the inherited limits off the storages. Call this once our jobs have theirs.
@@ -257,6 +289,7 @@ pub fn sync_gateway_backup_job(system: &System, site: &Site) -> Result<bool> {
     if has_outdated_site(root)? {
         return Ok(false);
     }
+    keep_limits_of_nodes(system, site)?;
     plan_jobs(root, site)?.map_or(Ok(false), |jobs| jobs.apply(system))
 }
 
@@ -338,6 +371,19 @@ impl Step for DefineStorages {
         for (id, owner) in &plan.applied.limits {
             if *owner == LimitOwner::Inherited {
                 todo.push(format!("leave the pruning of {id} to the backup jobs"));
+            }
+        }
+        if let Some(id) = &self.site.backup.storage
+            && plan.applied.limits.get(id) == Some(&LimitOwner::Unknown)
+            && defined_storages(root)?.contains_key(id)
+        {
+            match ask_for_limits(system)? {
+                NodeLimits::Unknown(nodes) => warnings.push(format!(
+                    "{id} may keep only one backup of each guest, because {VZDUMP_CONF} of {} \
+                     cannot be read: `cias run` on the Master tries again",
+                    nodes.join(", ")
+                )),
+                _ => todo.push(format!("settle how many backups {id} keeps")),
             }
         }
         match dump_link_state(root)? {
