@@ -112,6 +112,47 @@ impl Site {
 }
 
 #[test]
+fn a_change_that_is_killed_on_a_node_and_repeated_makes_one_version() {
+    needs_root!();
+    let site = Site::new(EXAMPLE);
+    let world = &site.world;
+    site.with_agents(&["founder"], || {
+        // Each change also copies its version to the node, which the first does for the key too.
+        let apply = |number: u64, variable: &str| {
+            world.write("/run/new.toml", &format!("{EXAMPLE}# {number}\n"));
+            let command = "cias --root /run/node gateway apply /run/new.toml";
+            world.on("node", &format!("{variable} {command}"))
+        };
+        apply(2, "").ok();
+        apply(3, "CIAS_FAILPOINT_LIST=/run/points").ok();
+
+        let points = world.read("/run/points");
+        let is_write = |name: &str| name.starts_with("write ");
+        let writes = (1..).zip(points.lines()).filter(|it| is_write(it.1));
+        let mut version = 3;
+        for (point, name) in writes {
+            version += 1;
+            let killed = apply(version, &format!("CIAS_FAILPOINT='#{point}'"));
+            assert_eq!(killed.code, 137, "{name}: {killed:?}");
+            apply(version, "").ok();
+            site.wait_for_version(version);
+            assert_eq!(
+                store::newest_number(&site.root("founder")),
+                version,
+                "{name}"
+            );
+
+            // The next change mends the node's copy.
+            version += 1;
+            apply(version, "").ok();
+            let copy = site.copy_of("node");
+            assert!(copy.ends_with(&format!("# {version}\n")), "{name}: {copy}");
+        }
+        assert!(version > 3, "{points}");
+    });
+}
+
+#[test]
 fn a_new_site_gets_its_nodes_and_a_guest_from_any_node() {
     needs_root!();
     let ip = |text: &str| text.parse().unwrap();

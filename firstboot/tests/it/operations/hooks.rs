@@ -165,6 +165,55 @@ fn a_hook_that_a_power_cut_has_interrupted_is_reported_and_not_repeated() {
     }
 }
 
+#[test]
+fn after_a_kill_at_any_point_a_hook_runs_at_most_once_and_is_not_called_done_in_vain() {
+    for scope in [PER_NODE, PER_CLUSTER] {
+        let new_node = || master_with_hooks(&[("one", scope, "")]);
+        let uninterrupted = new_node();
+        let list = uninterrupted.path("points");
+        let listing = [("CIAS_FAILPOINT_LIST", list.to_str().unwrap())];
+        assert!(
+            uninterrupted
+                .cias(&["hook", "run"], &listing)
+                .status
+                .success()
+        );
+        let points = uninterrupted.read("points");
+
+        let kill_at = |number: u32, name: &str| {
+            let node = new_node();
+            let point = format!("#{number}");
+            let cut = node.cias(&["hook", "run"], &[("CIAS_FAILPOINT", &point)]);
+            assert_eq!(cut.status.code(), None, "{name}: {cut:?}");
+            // pmxcfs drops the lock of a dead process after two minutes.
+            let _ = std::fs::remove_dir(node.path("etc/pve/priv/lock/cias-hooks"));
+
+            assert_prints(&node, "hook run", 0, &[]);
+            let (states, _) = node.assert_exit(0, &["hook", "list"]);
+            let is_done = states.contains("one on a is done");
+            // A cluster's run that its node has not recorded counts as running until its deadline.
+            let is_in_doubt = ["was interrupted", "is running"]
+                .iter()
+                .any(|state| states.contains(&format!("one on a {state}")));
+            match node.read("ran").as_str() {
+                "" => assert!(is_in_doubt, "{name}: {states}"),
+                "one\n" => assert!(is_done || is_in_doubt, "{name}: {states}"),
+                ran => panic!("{name}: {ran}"),
+            }
+        };
+
+        let is_record =
+            |name: &str| name.starts_with("write ") && name.ends_with("hooks.json after");
+        assert!(points.lines().any(is_record), "{points}");
+        // In parallel, because a cluster's hook first waits for the other nodes' disks.
+        std::thread::scope(|threads| {
+            for (number, name) in (1..).zip(points.lines()).filter(|it| is_record(it.1)) {
+                threads.spawn(move || kill_at(number, name));
+            }
+        });
+    }
+}
+
 const SLOW_SCRIPT: &str = "echo begun; sleep 200 & echo $! >$ROOT/pid; wait";
 
 #[test]

@@ -2,6 +2,7 @@
 
 use std::net::UdpSocket;
 
+use cias_host::failpoint;
 use cias_host::iptables::testing::{in_new_network, shell};
 use cias_host::system::System;
 use cias_host::testing::Tree;
@@ -75,5 +76,57 @@ fn the_masters_own_connections_bypass_the_gateway_vm_and_its_answers_to_forwarde
             !left.contains("table 732") && !left.contains("lookup 732"),
             "{left}"
         );
+    });
+}
+
+#[test]
+fn a_promotion_or_a_demotion_that_is_cut_short_is_finished_by_the_next_of_either() {
+    cias_host::needs_root!();
+    in_new_network(|| {
+        let tree = Tree::from_text("/etc/\n");
+        let site = site_with_gateway();
+        let runner = cias_platform::programs::quiet_runner();
+        let system = System::new(tree.root(), &runner);
+        shell(
+            "ip link add vmbr0 up type bridge
+             ip address add 10.254.0.1/8 dev vmbr0
+             ip address add 192.0.2.101/24 dev vmbr0
+             ip route add default via 10.0.0.254",
+        );
+        let change = |is_master: bool| {
+            if is_master {
+                WanRoute::of(&site.network).unwrap().add(&runner).unwrap();
+                update(&system, &site).unwrap();
+            } else {
+                wan_route::remove(&runner).unwrap();
+            }
+        };
+        // A table that no rule selects has no effect.
+        let routing = |is_master: bool| {
+            let routes = is_master.then(|| shell("ip -4 route show table all"));
+            shell("ip rule show") + &routes.unwrap_or_default().replace(" linkdown", "")
+        };
+        let wanted = [false, true].map(|is_master| {
+            change(is_master);
+            routing(is_master)
+        });
+
+        for (first, next) in [(true, true), (true, false), (false, true), (false, false)] {
+            // The odd points are those after a command.
+            for point in (1..).step_by(2) {
+                change(!first);
+                let was_cut = failpoint::cut_at(point, || change(first));
+                change(next);
+                assert_eq!(
+                    routing(next),
+                    wanted[usize::from(next)],
+                    "{first} {next} {point}"
+                );
+                if !was_cut {
+                    assert!(point > 1);
+                    break;
+                }
+            }
+        }
     });
 }
