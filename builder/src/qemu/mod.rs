@@ -2,11 +2,9 @@
 
 mod args;
 mod process;
-mod qmp;
 
 pub use args::{BootMedia, QemuArgs, escape};
 pub use process::QemuProcess;
-pub use qmp::QmpClient;
 
 /// Whether the host can run servers with KVM. The device may exist without the processor's support,
 /// as in some sandboxes.

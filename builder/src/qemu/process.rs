@@ -8,12 +8,13 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use cias_host::files;
+use cias_host::qmp;
 use cias_host::wait::Wait;
 use nix::sys::stat::Mode;
 use nix::unistd::mkfifo;
 use serde_json::{Value, json};
 
-use super::{QmpClient, escape};
+use super::escape;
 use crate::io::runner;
 
 const START_TIMEOUT: Duration = Duration::from_mins(3);
@@ -62,7 +63,7 @@ impl QemuProcess {
                 qemu.errors()
             );
             // QEMU may abort if a second client connects while it starts, so this one awaits its answer.
-            Ok(QmpClient::connect(&file("qmp")).is_ok())
+            Ok(qmp::run(&file("qmp"), "query-status", &json!({})).is_ok())
         })?;
         ensure!(has_monitor, "QEMU opened no monitor: {}", qemu.errors());
         Ok(qemu)
@@ -109,7 +110,7 @@ impl QemuProcess {
 
     /// Runs a QMP command.
     pub fn qmp(&self, command: &str, arguments: &Value) -> Result<Value> {
-        QmpClient::connect(&self.file("qmp"))?.run(command, arguments)
+        qmp::run(&self.file("qmp"), command, arguments)
     }
 
     /// Saves the screen as PNG, and returns the file.

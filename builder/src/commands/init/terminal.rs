@@ -1,7 +1,6 @@
 //! Asks questions at the terminal. Its settings are restored, also if Ctrl-C comes while a password
 //! is being typed.
 
-use std::io::Write;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use anyhow::{Context, Result};
@@ -75,13 +74,8 @@ impl Drop for TerminalSession {
 
 /// Asks for one line.
 pub(crate) fn read_line(question: &str) -> Result<String> {
-    eprint!("{question}");
-    std::io::stderr().flush().context("asking")?;
-    let mut line = String::new();
-    let length = std::io::stdin()
-        .read_line(&mut line)
-        .context("reading the answer")?;
-    if length == 0 {
+    let mut line = cias_host::prompt::ask(question)?;
+    if line.is_empty() {
         // The cursor is still on the line of the question.
         eprintln!();
         anyhow::bail!(

@@ -9,13 +9,13 @@ mod image;
 mod safety;
 mod transfer;
 
-use std::io::{IsTerminal, Write};
 use std::path::PathBuf;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use candidates::TargetDisks;
 use cias_host::interrupt::Interrupt;
 use cias_host::outcome::ErrorClass;
+use cias_host::prompt;
 use clap::Args;
 use image::HybridIso;
 use serde::Serialize;
@@ -135,18 +135,13 @@ pub fn run(args: &WriteArgs) -> Result<()> {
 /// Asks whether the disk may be overwritten. Anything but yes is a refusal.
 fn confirm_overwrite(iso: &HybridIso) -> Result<()> {
     let refused = |what: &str| ErrorClass::Refused.error(format!("{what}: nothing was written"));
-    if !std::io::stdin().is_terminal() || !std::io::stderr().is_terminal() {
+    if !prompt::has_terminal() {
         return Err(refused(
             "there is no terminal to ask at, and --yes was not given",
         ));
     }
 
-    eprint!("Write {} to it? (yes/no) ", iso.display_path());
-    std::io::stderr().flush().context("asking")?;
-    let mut answer = String::new();
-    std::io::stdin()
-        .read_line(&mut answer)
-        .context("reading the answer")?;
+    let answer = prompt::ask(&format!("Write {} to it? (yes/no) ", iso.display_path()))?;
     match answer.trim() {
         "yes" | "y" => Ok(()),
         _ => Err(refused("the answer was not yes")),

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::process::{Child, Command};
 
 use cias_builder::io::host_tools::QEMU;
-use cias_builder::qemu::QmpClient;
+use cias_host::qmp;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::{Value, json};
@@ -137,8 +137,9 @@ impl<'b> RunningTrial<'b> {
     }
 
     pub fn monitor(&self, server: usize, line: &str) -> anyhow::Result<String> {
-        let mut qmp = QmpClient::connect(&self.file(&format!("server-{server}.qmp")))?;
-        let answer = qmp.run("human-monitor-command", &json!({"command-line": line}))?;
+        let socket = self.file(&format!("server-{server}.qmp"));
+        let arguments = json!({"command-line": line});
+        let answer = qmp::run(&socket, "human-monitor-command", &arguments)?;
         Ok(answer.as_str().unwrap().to_owned())
     }
 

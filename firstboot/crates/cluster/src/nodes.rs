@@ -137,13 +137,11 @@ pub fn table(rows: &[NodeRow], is_verbose: bool, now: u64) -> Vec<String> {
         return Vec::new();
     }
 
-    let mut lines = vec![String::new(); rows.len() + 1];
+    let mut table = vec![Vec::new(); rows.len() + 1];
     let mut add_column = |title: &str, cell: &dyn Fn(&NodeRow) -> String| {
-        let mut cells = vec![title.to_owned()];
-        cells.extend(rows.iter().map(cell));
-        let width = cells.iter().map(String::len).max().unwrap_or_default();
-        for (line, text) in lines.iter_mut().zip(cells) {
-            *line = format!("{line}{text:<width$}  ");
+        table[0].push(title.to_owned());
+        for (cells, row) in table[1..].iter_mut().zip(rows) {
+            cells.push(cell(row));
         }
     };
 
@@ -164,10 +162,7 @@ pub fn table(rows: &[NodeRow], is_verbose: bool, now: u64) -> Vec<String> {
     if rows.iter().any(|row| !row.note().is_empty()) {
         add_column("NOTE", &NodeRow::note);
     }
-    lines
-        .iter()
-        .map(|line| line.trim_end().to_owned())
-        .collect()
+    cias_host::text::aligned_lines(&table, usize::MAX)
 }
 
 #[cfg(test)]

@@ -25,6 +25,8 @@ pub mod nic_tap;
 pub mod outcome;
 pub mod parallel;
 pub mod proc_link;
+pub mod prompt;
+pub mod qmp;
 pub mod quote;
 pub mod random;
 pub mod render;

@@ -22,14 +22,19 @@ pub fn path(path: &Path) -> String {
 /// Quotes `text` as one argument, unless it is safe as it is.
 pub fn argument(text: impl AsRef<OsStr>) -> String {
     let text = text.as_ref();
-    let is_plain = |byte: &u8| byte.is_ascii_alphanumeric() || SAFE_PUNCTUATION.contains(byte);
     match text.to_str() {
-        Some(text) if !text.is_empty() && text.as_bytes().iter().all(is_plain) => text.to_owned(),
-        Some(text) if escape_invisible(text) == text => {
-            format!("'{}'", text.replace('\'', r"'\''"))
-        }
+        Some(text) if escape_invisible(text) == text => single_quoted(text),
         _ => ansi_c_quoted(text.as_bytes()),
     }
+}
+
+/// Quotes `text` for any POSIX shell, unless it is safe as it is. Control characters stay.
+pub(crate) fn single_quoted(text: &str) -> String {
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || SAFE_PUNCTUATION.contains(&byte);
+    if !text.is_empty() && text.bytes().all(is_plain) {
+        return text.to_owned();
+    }
+    format!("'{}'", text.replace('\'', r"'\''"))
 }
 
 /// Quotes text with control characters or invalid UTF-8 as `$'...'`, whose escapes bash and zsh

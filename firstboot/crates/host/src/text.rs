@@ -57,6 +57,25 @@ pub fn truncate(text: String, max_chars: usize) -> String {
         .collect()
 }
 
+/// One line for each row, with its cells in columns. A longer cell does not widen its column beyond
+/// `max_width` characters.
+pub fn aligned_lines(rows: &[impl AsRef<[String]>], max_width: usize) -> Vec<String> {
+    let mut widths = vec![0; rows.first().map_or(0, |row| row.as_ref().len())];
+    for row in rows {
+        for (width, cell) in widths.iter_mut().zip(row.as_ref()) {
+            *width = cell.chars().count().clamp(*width, max_width);
+        }
+    }
+
+    let mut lines = Vec::new();
+    for row in rows {
+        let cells = row.as_ref().iter().zip(&widths);
+        let padded = Vec::from_iter(cells.map(|(cell, width)| format!("{cell:width$}")));
+        lines.push(padded.join("  ").trim_end().to_owned());
+    }
+    lines
+}
+
 /// Writes `args` as one sanitised line.
 pub fn write_line(out: &mut impl fmt::Write, args: fmt::Arguments) -> fmt::Result {
     writeln!(out, "{}", line(&args.to_string()))

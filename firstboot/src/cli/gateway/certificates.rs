@@ -8,7 +8,7 @@ use cias_host::system::System;
 use clap::Subcommand;
 use serde_json::json;
 
-use super::list::aligned_lines;
+use super::list::MAX_COLUMN_CHARS;
 use crate::cli::OutputArgs;
 use crate::cli::print::print;
 
@@ -119,18 +119,18 @@ fn render(list: &CertificateList) -> String {
     }
 
     let mut lines = if list.certificates.is_empty() {
-        vec!["the site has no certificates\n".to_owned()]
+        vec!["the site has no certificates".to_owned()]
     } else {
-        aligned_lines(&rows)
+        cias_host::text::aligned_lines(&rows, MAX_COLUMN_CHARS)
     };
     for failure in &list.acme_failures {
         lines.push(format!(
-            "\nACME has failed {} time(s) for {}, and tries again at {}:\n  {}\n",
+            "\nACME has failed {} time(s) for {}, and tries again at {}:\n  {}",
             failure.attempts,
             failure.dns_name.as_deref().unwrap_or("the account"),
             failure.next_attempt,
             failure.reason
         ));
     }
-    lines.concat()
+    lines.join("\n") + "\n"
 }

@@ -11,7 +11,7 @@ use super::ReadArgs;
 use crate::cli::print::print;
 
 /// One long value, such as a URL, does not widen a column beyond this.
-const MAX_COLUMN_CHARS: usize = 40;
+pub(super) const MAX_COLUMN_CHARS: usize = 40;
 
 pub(super) fn print_entries(root: &Sysroot, reading: &ReadArgs) -> Result<()> {
     let path = reading.path(root);
@@ -28,16 +28,16 @@ pub(super) fn print_entries(root: &Sysroot, reading: &ReadArgs) -> Result<()> {
 fn render(entries: &[Entry]) -> String {
     let mut rows = vec![["TABLE", "ENTRY", "TARGET", "STATE", "NAMES"].map(String::from)];
     rows.extend(entries.iter().map(cells));
-    let mut lines = aligned_lines(&rows).into_iter();
+    let mut lines = text::aligned_lines(&rows, MAX_COLUMN_CHARS).into_iter();
 
     let mut output: Vec<String> = lines.next().into_iter().collect();
     for (entry, line) in entries.iter().zip(lines) {
         output.push(line);
         for (key, note) in &entry.notes {
-            output.push(format!("    {key}: {}\n", text::line(note)));
+            output.push(format!("    {key}: {}", text::line(note)));
         }
     }
-    output.concat()
+    output.join("\n") + "\n"
 }
 
 fn cells(entry: &Entry) -> [String; 5] {
@@ -53,25 +53,4 @@ fn cells(entry: &Entry) -> [String; 5] {
         state.to_owned(),
         entry.names.join(" "),
     ]
-}
-
-/// One line for each row, with its cells in columns.
-pub(super) fn aligned_lines<const COLUMNS: usize>(rows: &[[String; COLUMNS]]) -> Vec<String> {
-    let mut widths = [0; COLUMNS];
-    for row in rows {
-        for (width, cell) in widths.iter_mut().zip(row) {
-            *width = cell.chars().count().clamp(*width, MAX_COLUMN_CHARS);
-        }
-    }
-
-    let mut lines = Vec::new();
-    for row in rows {
-        let padded: Vec<String> = row
-            .iter()
-            .zip(widths)
-            .map(|(cell, width)| format!("{cell:width$}"))
-            .collect();
-        lines.push(format!("{}\n", padded.join("  ").trim_end()));
-    }
-    lines
 }

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
 
 use anyhow::{Context, Result, bail, ensure};
-use cias_builder::qemu::QmpClient;
+use cias_host::qmp;
 use cias_host::runner::{Command, HostRunner, Runner};
 use cias_platform::Platform;
 use cias_platform::storage::parse_storage_cfg;
@@ -231,7 +231,7 @@ impl<'a> DatabaseGuest<'a> {
     }
 
     fn qmp(&self, command: &str, arguments: &Value) -> Result<Value> {
-        QmpClient::connect(&self.socket_dir.path().join("qmp"))?.run(command, arguments)
+        qmp::run(&self.socket_dir.path().join("qmp"), command, arguments)
     }
 
     /// Migrates the running guest to the server `index`, and lets it work there.

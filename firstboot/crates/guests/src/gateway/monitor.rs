@@ -5,26 +5,22 @@
 //! asked for. Proxmox's own monitor takes one client at a time, so listening there would block
 //! `qm`.
 
-use std::io::{BufRead, BufReader, Write};
 use std::os::unix::net::UnixStream;
 
 use anyhow::{Context, Result};
 use cias_gateway::vm::GATEWAY_VM_ID;
+use cias_host::qmp;
 use cias_host::system::{Sysroot, System};
 use cias_platform::guests::local;
 use cias_site::Site;
 use cias_state::step::{Step, StepFinding};
 use nix::sys::socket::{getsockopt, sockopt};
-use serde_json::Value;
 
 use super::last_run::LastRun;
 use super::vm::{self, GatewayVm, SetupRecord};
 
 /// Proxmox VE creates this directory, so the VM also starts on a node without CIAS.
 const MONITOR_SOCKET: &str = "/var/run/qemu-server/cias-gateway.qmp";
-
-const FIRST_COMMANDS: &[u8] =
-    b"{\"execute\":\"qmp_capabilities\"}\n{\"execute\":\"query-status\"}\n";
 
 fn monitor_option() -> String {
     format!("-qmp unix:{MONITOR_SOCKET},server=on,wait=off")
@@ -91,16 +87,14 @@ fn peer_process(socket: &UnixStream) -> Option<i32> {
     Some(credentials.pid())
 }
 
-fn follow(root: &Sysroot, mut monitor: &UnixStream) -> Result<()> {
-    monitor
-        .write_all(FIRST_COMMANDS)
+fn follow(root: &Sysroot, monitor: &UnixStream) -> Result<()> {
+    qmp::send_first(monitor, "query-status")
         .with_context(|| format!("writing to {MONITOR_SOCKET}"))?;
 
     // To back up a VM that is off, vzdump starts a paused process, whose end says nothing.
     let mut is_guest_up = false;
     // A process that is killed may reset the connection, which is an end like any other.
-    for line in BufReader::new(monitor).split(b'\n').map_while(Result::ok) {
-        let message: Value = serde_json::from_slice(&line).unwrap_or_default();
+    for message in qmp::messages(monitor) {
         if message["event"] == "RESUME" || message["return"]["running"] == true {
             is_guest_up = true;
             LastRun::Watched.write(root)?;
@@ -122,6 +116,8 @@ fn follow(root: &Sysroot, mut monitor: &UnixStream) -> Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use std::io::Write;
+
     use cias_host::testing::Tree;
 
     use super::*;

@@ -1,11 +1,11 @@
 //! Shuts a VM down by its power button. Unlike `qm shutdown`, this needs neither `/etc/pve` nor the
 //! VM's configuration.
 
-use std::io::Write;
 use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use cias_host::qmp;
 use cias_host::system::System;
 use cias_host::wait::Wait;
 use cias_platform::guests::local::VM_PID_DIR;
@@ -15,11 +15,9 @@ use super::processes;
 /// Sends the ACPI event through QEMU's monitor, and fails if the VM still runs after `timeout`.
 pub fn shut_down(system: &System, id: u32, timeout: Duration) -> Result<()> {
     let socket = format!("{VM_PID_DIR}/{id}.qmp");
-    let mut monitor = UnixStream::connect(system.root.path(&socket))
+    let monitor = UnixStream::connect(system.root.path(&socket))
         .with_context(|| format!("connecting to {socket}"))?;
-    let commands = b"{\"execute\":\"qmp_capabilities\"}\n{\"execute\":\"system_powerdown\"}\n";
-    monitor
-        .write_all(commands)
+    qmp::send_first(&monitor, "system_powerdown")
         .with_context(|| format!("writing to {socket}"))?;
 
     // The connection stays open during the wait, because QEMU may not have read the commands yet.

@@ -1,15 +1,14 @@
 //! Keeps a VM from a node whose QEMU is older than the VM's machine type. Proxmox VE refuses to
 //! start it there.
 
-use std::io::{BufRead, BufReader};
 use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
 use cias_cluster::peers::ClusterPeer;
 use cias_cluster::remote;
-use cias_host::files;
 use cias_host::system::{Sysroot, System};
+use cias_host::{files, qmp};
 use cias_platform::guests::GuestKind;
 use cias_platform::guests::local::VM_PID_DIR;
 use cias_platform::guests::settings::GuestSettings;
@@ -141,10 +140,9 @@ fn version_of_process(root: &Sysroot, id: u32) -> Option<QemuVersion> {
     let read_greeting = move || {
         let monitor = UnixStream::connect(socket).ok()?;
         monitor.set_read_timeout(Some(MONITOR_TIMEOUT)).ok()?;
-        BufReader::new(monitor).lines().next()?.ok()
+        qmp::messages(&monitor).next()
     };
     // Even the connection waits if QEMU hangs.
-    let line = cias_host::wait::within(MONITOR_TIMEOUT, read_greeting)??;
-    let greeting: serde_json::Value = serde_json::from_str(&line).ok()?;
+    let greeting = cias_host::wait::within(MONITOR_TIMEOUT, read_greeting)??;
     QemuVersion::deserialize(&greeting["QMP"]["version"]["qemu"]).ok()
 }

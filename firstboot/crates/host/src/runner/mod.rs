@@ -143,18 +143,8 @@ impl Command {
     pub fn line(&self) -> String {
         let mut line = self.program.clone();
         for arg in &self.args {
-            let is_plain = !arg.is_empty()
-                && arg
-                    .chars()
-                    .all(|c| c.is_ascii_alphanumeric() || "-_=./:,+@%".contains(c));
             line.push(' ');
-            if is_plain {
-                line.push_str(arg);
-            } else {
-                line.push('\'');
-                line.push_str(&arg.replace('\'', r"'\''"));
-                line.push('\'');
-            }
+            line.push_str(&crate::quote::single_quoted(arg));
         }
         line
     }

@@ -12,6 +12,7 @@ use cias_election::master::state::ElectorPhase;
 use cias_guests::gateway;
 use cias_guests::moves::executor::MoveExecutor;
 use cias_host::outcome::ErrorClass;
+use cias_host::prompt::wrong_confirmation;
 use cias_host::runner::Command;
 use cias_host::system::{Sysroot, System};
 use cias_host::wait::Wait;
@@ -79,15 +80,10 @@ pub(crate) fn confirm(
         }
     }
     eprintln!("Type {word} to go on:");
-    let mut answer = String::new();
-    std::io::stdin()
-        .read_line(&mut answer)
-        .context("reading the answer")?;
-
-    let answer = answer.trim();
-    if !answer.eq_ignore_ascii_case(word) {
+    let input = std::io::stdin().lock();
+    if let Some(why) = wrong_confirmation(input, word, str::eq_ignore_ascii_case)? {
         return Err(refused(format!(
-            "not confirmed: you typed {answer:?} instead of {word}; --yes skips the question"
+            "not confirmed: {why}; --yes skips the question"
         )));
     }
     Ok(true)

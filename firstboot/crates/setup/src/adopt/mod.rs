@@ -113,7 +113,7 @@ fn confirm_and_begin(
         .write_all(plan.as_bytes())
         .context("writing to standard output")?;
     if !request.yes {
-        if !prompts::has_terminal() {
+        if !cias_host::prompt::has_terminal() {
             return Err(ErrorClass::Refused.error(
 "there is no terminal to press Enter at: look at the plan above, then give --yes to begin without being asked",
 ));

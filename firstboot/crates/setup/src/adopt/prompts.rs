@@ -1,10 +1,10 @@
 //! Questions at the terminal: values that the site file lacks, and whether to begin.
 
-use std::io::{BufRead, IsTerminal, stderr, stdin};
 use std::path::Path;
 
 use anyhow::{Context, Result};
 use cias_host::outcome::ErrorClass;
+use cias_host::prompt::{ask, has_terminal};
 use cias_host::text;
 use cias_site::{Finding, LoadedSite, document, values};
 use signal_hook::consts::SIGINT;
@@ -41,11 +41,6 @@ const PROMPTS: [Prompt; 3] = [
         question: "Have you read and accepted the licence of Proxmox VE? (yes)",
     },
 ];
-
-/// Is there a terminal, so that somebody can be asked?
-pub(crate) fn has_terminal() -> bool {
-    stdin().is_terminal() && stderr().is_terminal()
-}
 
 /// Loads the site file at `path`. Values that it lacks are asked for if there is a terminal.
 pub(crate) fn load_site_interactively(path: &Path) -> Result<LoadedSite> {
@@ -128,13 +123,7 @@ fn prompt_until_valid(key: &str, question: &str) -> Result<String> {
 
 /// Reads a line, without its end; `None` if the terminal was closed.
 fn read_answer(question: &str) -> Result<Option<String>> {
-    eprint!("{question}");
-    let mut line = String::new();
-    stdin()
-        .lock()
-        .read_line(&mut line)
-        .context("reading the answer")?;
-    Ok(line.strip_suffix('\n').map(ToOwned::to_owned))
+    Ok(ask(question)?.strip_suffix('\n').map(ToOwned::to_owned))
 }
 
 /// Returns `text` with the answers in it and everything else unchanged. Text that is not TOML is
