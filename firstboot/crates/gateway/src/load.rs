@@ -11,7 +11,10 @@ pub use super::schema::{
     AccessLevel, AcmeSection, BackendScheme, DnsRecord, ExternalAddresses, ForwardedPort,
     MachineKind, MachineRow, MailExchanger, RouterConfig, TlsMode,
 };
-pub use super::values::{expiry, guest_index, url_authority};
+pub use super::values::{
+    ACCESS_LEVELS, Choices, PROTOCOLS, REDIRECT_CODES, SCHEMES, TLS_MODES, expiry, guest_index,
+    url_authority,
+};
 use super::{read, validate};
 
 /// Enough for all 124,245 guests with a name each.

@@ -8,12 +8,43 @@ use ipnet::Ipv4Net;
 
 use super::names::WILDCARD_TARGET_LABEL;
 use super::numbers::MAX_GUEST_INDEX;
-use super::schema::{AccessLevel, MailExchanger};
+use super::schema::{AccessLevel, BackendScheme, MailExchanger, TlsMode};
 
 /// With the longest name, a TXT record of this length still fits into a line of dnsmasq's file.
 const MAX_TXT_CHARS: usize = 800;
 
 const DEFAULT_MX_PREFERENCE: u16 = 10;
+
+/// The words that a key takes, each with its meaning. The admin page offers them in this order.
+pub type Choices<T> = &'static [(&'static str, T)];
+
+pub const ACCESS_LEVELS: Choices<AccessLevel> = &[
+    ("public", AccessLevel::Public),
+    ("workplace", AccessLevel::Workplace),
+    ("admin", AccessLevel::Admin),
+];
+
+pub const PROTOCOLS: Choices<&[&str]> = &[
+    ("tcp", &["tcp"]),
+    ("udp", &["udp"]),
+    ("both", &["tcp", "udp"]),
+];
+
+pub const REDIRECT_CODES: Choices<u16> = &[("301", 301), ("302", 302), ("307", 307), ("308", 308)];
+
+pub const SCHEMES: Choices<BackendScheme> = &[
+    ("http", BackendScheme::Http),
+    ("https", BackendScheme::Https),
+    ("passthrough", BackendScheme::Passthrough),
+    ("none", BackendScheme::None),
+];
+
+pub const TLS_MODES: Choices<TlsMode> = &[
+    ("off", TlsMode::Off),
+    ("selfsigned", TlsMode::Selfsigned),
+    ("dir", TlsMode::Dir),
+    ("acme", TlsMode::Acme),
+];
 
 /// Accepts one of `words`, in any case, and returns the value paired with it.
 pub(crate) fn one_of<T: Copy>(words: &[(&str, T)]) -> impl Fn(&str) -> Validated<T> {
@@ -31,22 +62,12 @@ pub(crate) fn one_of<T: Copy>(words: &[(&str, T)]) -> impl Fn(&str) -> Validated
 }
 
 pub(crate) fn level(text: &str) -> Validated<AccessLevel> {
-    let levels = [
-        AccessLevel::Public,
-        AccessLevel::Workplace,
-        AccessLevel::Admin,
-    ]
-    .map(|level| (level.name(), level));
-    one_of(&levels)(text)
+    one_of(ACCESS_LEVELS)(text)
 }
 
 /// The protocols of a port.
 pub(crate) fn protocols(text: &str) -> Validated<&'static [&'static str]> {
-    one_of::<&[&str]>(&[
-        ("tcp", &["tcp"]),
-        ("udp", &["udp"]),
-        ("both", &["tcp", "udp"]),
-    ])(text)
+    one_of(PROTOCOLS)(text)
 }
 
 /// A fully qualified name, returned in lower case and without a trailing dot.

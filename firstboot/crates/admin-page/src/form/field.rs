@@ -1,5 +1,6 @@
 //! One input of a form, and how its text maps to a key of `router.toml`.
 
+use cias_gateway::load::Choices;
 use serde::Serialize;
 use serde_json::{Map, Value as Json};
 
@@ -39,7 +40,7 @@ pub(super) struct Field {
     hint: &'static str,
     /// What applies if the key is missing.
     pub(super) default: String,
-    choices: &'static [&'static str],
+    choices: Vec<&'static str>,
     has_domain_names: bool,
     pub(super) is_required: bool,
     pub(super) is_read_only: bool,
@@ -64,13 +65,13 @@ impl Field {
         Self::new(key, label, Control::Checkbox).with_default(&default.to_string())
     }
 
-    pub(super) fn choice(
+    pub(super) fn choice<T>(
         key: impl Into<String>,
         label: &'static str,
-        choices: &'static [&'static str],
+        choices: Choices<T>,
     ) -> Self {
         Self {
-            choices,
+            choices: choices.iter().map(|(word, _)| *word).collect(),
             ..Self::new(key, label, Control::Choice)
         }
     }

@@ -1,16 +1,13 @@
 //! The fields of each table's form. Their keys are those of docs/reference/gateway.md.
 
-use cias_gateway::load::{self, AccessLevel, ServiceDefaults};
+use cias_gateway::load::{
+    self, ACCESS_LEVELS, AccessLevel, PROTOCOLS, REDIRECT_CODES, SCHEMES, ServiceDefaults,
+};
 use serde::Serialize;
 
 use super::field::Control::{Lines, Number, Paragraph, Text, Words, YesOrNo};
 use super::field::{Field, PORTS_KEY};
 use crate::tables::{EntryTable, NODES, REDIRECTS, VMS};
-
-const ACCESS_LEVELS: &[&str] = &["public", "workplace", "admin"];
-const PROTOCOLS: &[&str] = &["tcp", "udp", "both"];
-const SCHEMES: &[&str] = &["http", "https", "passthrough", "none"];
-const REDIRECT_CODES: &[&str] = &["301", "302", "307", "308"];
 
 /// A card of the form.
 #[derive(Clone, Debug, Serialize)]

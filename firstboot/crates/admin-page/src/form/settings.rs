@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 
 use anyhow::Result;
-use cias_gateway::{edit, entries, load};
+use cias_gateway::load::{self, TLS_MODES};
+use cias_gateway::{edit, entries};
 
 use super::field::Control::{Lines, Number, Paragraph, Text};
 use super::field::{Field, StoredKeys};
@@ -16,8 +17,6 @@ const GUEST_ADDRESS_PREFIX: &str = "external.vm.";
 /// These two fields are no keys of the file. Together they add a key to `external.vm`.
 const NEW_INDEX_FIELD: &str = "new_index";
 const NEW_ADDRESS_FIELD: &str = "new_address";
-
-const TLS_MODES: &[&str] = &["off", "selfsigned", "dir", "acme"];
 
 pub(crate) struct SettingsForm {
     pub(crate) inputs: FormInputs,

@@ -45,27 +45,25 @@ pub fn router(root: &TableReader) -> RouterConfig {
     }
     root.number("schema", 1..=1);
 
-    let site = read_table(root, "site", general);
-    let lan = read_table(root, "lan", lan);
-    let wan = read_table(root, "wan", wan);
-    let external = read_table(root, "external", external);
-    let proxy = read_table(root, "proxy", proxy);
-    let (master, forwards_consoles) = read_table(root, "master", |section| {
+    let site = root.read_section("site", general);
+    let lan = root.read_section("lan", lan);
+    let wan = root.read_section("wan", wan);
+    let external = root.read_section("external", external);
+    let proxy = root.read_section("proxy", proxy);
+    let (master, forwards_consoles) = root.read_section("master", |section| {
         let master = rows::master(section, lan.master_vip);
         (master, section.flag("consoles").unwrap_or(true))
     });
 
     RouterConfig {
-        lists: read_table(root, "lists", |section| {
-            lists(section, external.pve, wan.prefix)
-        }),
-        dhcp: read_table(root, "dhcp", |section| dhcp(section, &lan)),
-        dns: read_table(root, "dns", |section| dns(section, &site.domain)),
-        acme: read_table(root, "acme", |section| acme(section, proxy.tls)),
-        admin_page: read_table(root, "admin_page", admin_page),
+        lists: root.read_section("lists", |section| lists(section, external.pve, wan.prefix)),
+        dhcp: root.read_section("dhcp", |section| dhcp(section, &lan)),
+        dns: root.read_section("dns", |section| dns(section, &site.domain)),
+        acme: root.read_section("acme", |section| acme(section, proxy.tls)),
+        admin_page: root.read_section("admin_page", admin_page),
         master,
         forwards_consoles,
-        error_page: read_table(root, "error_page", error_page),
+        error_page: root.read_section("error_page", error_page),
         machines: rows::machines(root, &proxy),
         redirects: rows::redirects(root),
         site,
@@ -74,18 +72,6 @@ pub fn router(root: &TableReader) -> RouterConfig {
         external,
         proxy,
     }
-}
-
-/// Reads the table `key`, and reports its unknown keys.
-fn read_table<T>(
-    outer: &TableReader,
-    key: &'static str,
-    read: impl FnOnce(&TableReader) -> T,
-) -> T {
-    let section = outer.section(key);
-    let value = read(&section);
-    section.finish();
-    value
 }
 
 fn number<T: Into<i64> + TryFrom<i64>>(
@@ -274,19 +260,13 @@ fn dns(section: &TableReader, domain: &str) -> DnsSection {
 }
 
 fn proxy(section: &TableReader) -> ProxySection {
-    let words = [
-        ("off", TlsMode::Off),
-        ("selfsigned", TlsMode::Selfsigned),
-        ("dir", TlsMode::Dir),
-        ("acme", TlsMode::Acme),
-    ];
     ProxySection {
         http_port: number(section, "http_port", 1, u16::MAX).unwrap_or(80),
         https_port: number(section, "https_port", 1, u16::MAX).unwrap_or(443),
         alive: number(section, "alive", 1, 3600).unwrap_or(30),
         timeout: number(section, "timeout", 1, 86_400).unwrap_or(300),
         tls: section
-            .text("tls", values::one_of(&words))
+            .text("tls", values::one_of(values::TLS_MODES))
             .unwrap_or(TlsMode::Off),
         redirect_to_https: section.flag("redirect_to_https").unwrap_or_default(),
     }

@@ -4,7 +4,7 @@ use cias_site::STATUS_PAGE_PORT;
 use cias_site::reader::TableReader;
 use cias_site::values::dns_label;
 
-use super::{number, read_table};
+use super::number;
 use crate::numbers::{self, MASTER_PORT_BLOCK, Vmid};
 use crate::schema::{AccessLevel, BackendScheme, ForwardedPort, MachineKind, MachineRow};
 use crate::values;
@@ -99,11 +99,11 @@ pub(super) fn of_row(row: &TableReader, machine: &MachineRow) -> Vec<ForwardedPo
         MachineKind::Vm(_) => GUEST_SERVICES,
     };
 
-    let mut ports: Vec<ForwardedPort> = read_table(row, "services", |all| {
+    let mut ports: Vec<ForwardedPort> = row.read_section("services", |all| {
         services
             .iter()
             .filter_map(|defaults| {
-                read_table(all, defaults.name, |section| {
+                all.read_section(defaults.name, |section| {
                     service(section, *defaults, machine)
                 })
             })

@@ -6,7 +6,7 @@ use std::net::Ipv4Addr;
 use cias_site::reader::TableReader;
 use cias_site::values::{address, mac, mail};
 
-use super::{number, ports, read_table, sorted_set};
+use super::{number, ports, sorted_set};
 use crate::numbers::Vmid;
 use crate::schema::{
     AccessLevel, BackendScheme, MASTER_HOSTNAME, MachineKind, MachineRow, ProxySection, RedirectRow,
@@ -23,7 +23,7 @@ pub(super) fn enabled_rows<T>(
     for row in outer.rows(key) {
         let value = read(&row);
         let is_enabled = row.flag("enable").unwrap_or(true);
-        read_table(&row, "meta", check_metadata);
+        row.read_section("meta", check_metadata);
         row.finish();
 
         if is_enabled {
@@ -156,14 +156,8 @@ fn proxy_keys(
     };
 
     let domains = public_names(row);
-    let schemes = [
-        ("http", BackendScheme::Http),
-        ("https", BackendScheme::Https),
-        ("passthrough", BackendScheme::Passthrough),
-        ("none", BackendScheme::None),
-    ];
     let scheme = row
-        .text("scheme", values::one_of(&schemes))
+        .text("scheme", values::one_of(values::SCHEMES))
         .unwrap_or(default_scheme);
     let is_passthrough = scheme == BackendScheme::Passthrough;
     let speaks_tls = is_passthrough || scheme == BackendScheme::Https;
@@ -222,8 +216,8 @@ pub(crate) fn redirects(root: &TableReader) -> Vec<RedirectRow> {
         );
         let url = row.required("url", "a URL such as https://www.example.org", values::link);
         let code = number(row, "code", 0, u16::MAX).unwrap_or(302);
-        if ![301, 302, 307, 308].contains(&code) {
-            row.report("code", code.to_string(), "one of: 301, 302, 307, 308");
+        if let Err(wanted) = values::one_of(values::REDIRECT_CODES)(&code.to_string()) {
+            row.report("code", code.to_string(), wanted);
         }
 
         let append_path = row.flag("append_path");
