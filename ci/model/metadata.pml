@@ -1,4 +1,4 @@
-/* Every successor finds every confirmed change: a model of firstboot/crates/master/src/failover/quorum and of the takeover's choice.
+/* Every successor finds every confirmed change: a model of firstboot/crates/failover/src/manager/quorum and of the takeover's choice.
  *
  * Four nodes, of which three vote at first. With -DWITNESS there are two nodes and a witness, which has no metadata.
  * `ci/model/check` checks all states, and that each of these defects breaks the model:

@@ -10,7 +10,6 @@ use std::fs::File;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use cias_cluster::enrol::serve::JOIN_LOCK_FILE;
 use cias_health::doctor;
 use cias_health::examination::compare;
 use cias_host::files;
@@ -23,6 +22,7 @@ use cias_platform::pmxcfs;
 use cias_site::Site;
 use cias_state::{agent, journal, pause};
 use nix::fcntl::Flock;
+use cias_cluster::enrol::JOIN_LOCK_FILE;
 
 use super::backoff::Backoff;
 

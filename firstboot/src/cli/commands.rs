@@ -3,9 +3,11 @@
 use std::time::Duration;
 
 use anyhow::Result;
+use cias_cluster::enrol::manage;
 use cias_cluster::enrol::policy::Approval;
-use cias_cluster::enrol::{manage, serve};
 use cias_election::founder::simulate::{self, SimulationOptions};
+use cias_failover::elector::{self, daemon, witness};
+use cias_failover::{dead, manager, shutdown, switch, thaw};
 use cias_health::status::install_announcer::InstallAnnouncer;
 use cias_health::status::summary::StatusSummary;
 use cias_health::status::{NodeStatus, banner, collector, page};
@@ -17,9 +19,8 @@ use cias_host::system::{Sysroot, System};
 use cias_machine::facts::disks::DiskSource;
 use cias_machine::install::survey::Survey;
 use cias_machine::install::{postinstall, preinstall, unattended};
-use cias_master::elector::{self, daemon, witness};
 use cias_master::transitions::{self, VipTransition};
-use cias_master::{dead, failover, role, services, switch, thaw};
+use cias_master::{enrol_session, role};
 use cias_notify::test_message;
 use cias_setup::{adopt, management_files, plan, run, start_over};
 use cias_status_page::snapshot::Level;
@@ -60,7 +61,7 @@ pub fn dispatch(cli: Cli) -> Result<()> {
         Command::Gateway(command) => cli::gateway::dispatch(&root, command),
         Command::TestCrash { logged } => test_crash(&root, logged),
         Command::Guard { .. } => daemon::run(&root),
-        Command::Steward => failover::run(&root),
+        Command::Steward => manager::run(&root),
         Command::Witness(cli::WitnessArgs {
             key: Some(key),
             listen,
@@ -94,7 +95,7 @@ pub fn dispatch(cli: Cli) -> Result<()> {
         Command::RivalChunks(options) => cli::rival_chunks::run(&root, &options),
         Command::Release => print_line(&switch::release(&root)?),
         Command::Notify(cli::NotifyCommand::Test(output)) => notify_test(&root, output),
-        Command::EndServices => power_cut::during_shutdown(&root, || services::shut_down(&root)),
+        Command::EndServices => power_cut::during_shutdown(&root, || shutdown::end_services(&root)),
         Command::CheckMaster(options) if options.look => role::check_now(&root, options.keep),
         Command::CheckMaster(_) => role::check(&root),
         Command::WriteIssue => banner::restore(&root),
@@ -230,7 +231,7 @@ fn run_postinstall(args: cli::PostinstallArgs) -> Result<()> {
 
 fn enrol(root: &Sysroot, command: cli::EnrolCommand) -> Result<()> {
     match command {
-        cli::EnrolCommand::Serve(options) => serve::serve(&serve::ServeRequest {
+        cli::EnrolCommand::Serve(options) => enrol_session::serve(&enrol_session::ServeRequest {
             root: root.clone(),
             time_scale: options.hurry,
         }),

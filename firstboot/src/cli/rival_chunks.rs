@@ -1,8 +1,8 @@
 //! `cias rival-chunks`.
 
 use anyhow::Result;
+use cias_failover::rival_chunks::{self, QuarantineStatus};
 use cias_host::system::Sysroot;
-use cias_master::rival_chunks::{self, QuarantineStatus};
 use cias_storage::moosefs::detect;
 use clap::{Args, ValueEnum};
 

@@ -1,7 +1,7 @@
 //! The options of `simulate`.
 
 use cias_election::founder::simulate::SeededDefect;
-use cias_master::elector::simulate::ElectorSeededDefect;
+use cias_failover::elector::simulate::ElectorSeededDefect;
 use clap::{Args, Subcommand};
 
 #[derive(Debug, Args)]

@@ -3,7 +3,7 @@
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Result, ensure};
-use cias_master::elector::shutdown;
+use cias_failover::elector::shutdown;
 use cias_storage::moosefs::history;
 
 use super::round::SoakRound;

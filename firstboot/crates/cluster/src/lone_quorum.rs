@@ -21,7 +21,7 @@ use cias_platform::cluster::members::Members;
 use cias_platform::cluster::{conf, liveness, votes};
 use cias_site::NodeIdentity;
 
-use crate::enrol::serve::JOIN_LOCK_FILE;
+use crate::enrol::JOIN_LOCK_FILE;
 use crate::ledger_store;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);

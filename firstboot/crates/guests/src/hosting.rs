@@ -9,7 +9,7 @@ mod storage;
 
 use std::sync::Arc;
 
-use cias_cluster::voting::failover_context::{FailoverContext, GUEST_POLL_INTERVAL, SECOND};
+use crate::failover_context::{FailoverContext, GUEST_POLL_INTERVAL, SECOND};
 
 /// Starts a thread for each of these jobs, because any of them may hang in `/etc/pve` or in a
 /// storage.

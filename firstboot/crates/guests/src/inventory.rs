@@ -255,3 +255,11 @@ pub fn look_up_archive(root: &Sysroot, guest: &mut Guest) {
         };
     }
 }
+
+/// Such as "guest 101 (web)".
+pub fn describe_guest(guest: &GuestConfig) -> String {
+    match guest.name.as_str() {
+        "" => format!("guest {}", guest.id),
+        name => format!("guest {} ({name})", guest.id),
+    }
+}

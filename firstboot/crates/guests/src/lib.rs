@@ -17,6 +17,7 @@
     allow(clippy::disallowed_methods, reason = "tests set up their own files")
 )]
 
+pub mod failover_context;
 pub mod gateway;
 pub mod ha;
 pub mod hosting;

@@ -2,6 +2,7 @@
 //! off, so that switching it on breaks nothing (docs/reference/ports.md#proxmoxs-firewall).
 
 use anyhow::Result;
+use cias_cluster::voting::FAILOVER_PORT;
 use cias_gateway::GATEWAY_SERVICE_PORT;
 use cias_host::system::Sysroot;
 use cias_platform::ceph::CephConf;
@@ -14,8 +15,6 @@ use cias_state::role::MasterRole;
 use cias_state::shared_storage::SharedStorage;
 use cias_storage::moosefs::web::WEB_VIEW_PORT;
 use cias_storage::moosefs::{CHUNKSERVER_PORT, MASTER_METALOGGER_PORT};
-
-use crate::channel::FAILOVER_PORT;
 
 const MOOSEFS_TRAFFIC: Traffic = Traffic::Tcp(MASTER_METALOGGER_PORT..=CHUNKSERVER_PORT);
 

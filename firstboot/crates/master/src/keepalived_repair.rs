@@ -113,7 +113,7 @@ pub fn repair(system: &System, fault: KeepalivedFault, may_be_master: bool) -> R
 }
 
 /// Removes the Master's addresses from a node whose keepalived does not run.
-pub(crate) fn release_addresses(system: &System) -> Result<()> {
+pub fn release_addresses(system: &System) -> Result<()> {
     remove_addresses(system, &configured_addresses(&system.root))
 }
 

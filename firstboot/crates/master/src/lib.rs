@@ -1,4 +1,4 @@
-//! Which node is the Master, and what moves with that role.
+//! What moves with the Master's role: its addresses, its routes, and the services that only it runs.
 #![cfg_attr(
     test,
     allow(clippy::disallowed_methods, reason = "tests set up their own files")
@@ -6,28 +6,17 @@
 
 pub mod action_outcome;
 pub mod bring_up;
-mod channel;
-pub mod daemon;
-pub mod dead;
 pub mod default_route;
-pub mod elector;
-pub mod failover;
+pub mod enrol_session;
 pub mod firewall_rules;
-mod fitness;
 mod founder_address;
 pub mod keepalived;
 pub mod keepalived_repair;
-pub mod rival_chunks;
 pub mod role;
-mod rpc;
 pub mod services;
-mod shutdown;
 pub mod step_down;
-mod succession;
-pub mod switch;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
-pub mod thaw;
 pub mod transitions;
 pub mod verdict;
 mod wan_route;

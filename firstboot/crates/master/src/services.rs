@@ -2,15 +2,12 @@
 
 use anyhow::{Result, anyhow};
 use cias_cluster::enrol;
-use cias_host::logging::FIRSTBOOT_LOG;
 use cias_host::outcome;
-use cias_host::system::{Sysroot, System};
-use cias_platform::command;
+use cias_host::system::System;
 use cias_platform::init::{self, ServiceAction};
 use cias_storage::moosefs;
-use cias_storage::recovery::copier;
 
-use crate::{founder_address, keepalived, shutdown, succession, wan_route};
+use crate::{founder_address, keepalived, wan_route};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StopReason {
@@ -21,12 +18,10 @@ pub enum StopReason {
     GivingWay,
     /// This node was removed from its cluster, and must not confuse the others.
     Removed,
-    /// The machine shuts down.
-    Shutdown,
 }
 
 /// Stops one service, or removes what belongs to it.
-type StopStep = fn(&System) -> Result<()>;
+pub type StopStep = fn(&System) -> Result<()>;
 
 fn stop_steps(reason: StopReason) -> &'static [StopStep] {
     match reason {
@@ -45,24 +40,18 @@ fn stop_steps(reason: StopReason) -> &'static [StopStep] {
             moosefs::shutdown::stop_master_services,
         ],
         StopReason::Removed => &[stop_cluster_services],
-        StopReason::Shutdown => &[
-            shutdown::set_ceph_noout,
-            shutdown::unmount_cephfs,
-            succession::hand_over,
-            moosefs::shutdown::stop_storage,
-            shutdown::give_vote_back,
-            moosefs::shutdown::stop_metalogger,
-            shutdown::wait_for_final_copy,
-            copier::write_at_shutdown,
-        ],
     }
 }
 
-/// Stops the services that `reason` calls for, until the next boot. A failure does not skip the
-/// other steps.
+/// Stops the services that `reason` calls for, until the next boot.
 pub fn stop(system: &System, reason: StopReason) -> Result<()> {
+    run_stop_steps(system, stop_steps(reason))
+}
+
+/// A failure does not skip the other steps.
+pub fn run_stop_steps(system: &System, steps: &[StopStep]) -> Result<()> {
     let mut failed = Vec::new();
-    for step in stop_steps(reason) {
+    for step in steps {
         if let Err(error) = step(system) {
             failed.push(Err(error));
         }
@@ -74,13 +63,6 @@ pub fn stop(system: &System, reason: StopReason) -> Result<()> {
     } else {
         outcome::join_errors(failed)
     }
-}
-
-/// `cias end-services`: the boot script calls it when the machine shuts down.
-pub fn shut_down(root: &Sysroot) -> Result<()> {
-    command::logged(root, "cias end-services", FIRSTBOOT_LOG, |system| {
-        stop(system, StopReason::Shutdown)
-    })
 }
 
 /// Stops the services of Proxmox VE, each before those that it needs.

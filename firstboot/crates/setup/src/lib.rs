@@ -11,6 +11,7 @@ pub mod identity;
 pub mod management_files;
 pub mod merge;
 pub mod network;
+mod new_defaults;
 pub mod node;
 pub mod plan;
 pub mod provision;

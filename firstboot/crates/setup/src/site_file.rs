@@ -7,7 +7,7 @@ use std::fmt;
 use anyhow::Result;
 use cias_cluster::site_file::fetch::{self, SiteUpdate};
 use cias_cluster::site_file::logins::LoginChanges;
-use cias_cluster::site_file::{self, PREVIOUS_SITE_FILE, changes, new_defaults};
+use cias_cluster::site_file::{self, PREVIOUS_SITE_FILE, changes};
 use cias_cluster::{enrol, last_cluster};
 use cias_host::outcome::ErrorClass;
 use cias_host::system::{Sysroot, System};
@@ -16,6 +16,8 @@ use cias_state::journal::{Journal, JournalState, NodeRole, PROVISION_STAGE, Work
 use cias_state::step::{Step, StepFinding};
 use cias_storage::disks::DataDisks;
 use cias_storage::disks::barriers::WriteBarriersStep;
+
+use crate::new_defaults;
 
 const STEP_NAME: &str = "take the cluster's site file";
 

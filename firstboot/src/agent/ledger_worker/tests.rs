@@ -136,7 +136,7 @@ fn the_master_confirms_a_join_whose_session_has_ended_without_a_result() {
     assert_eq!(state_after_check(), LedgerState::Offered, "a namesake");
 
     see_other(1, "10.254.1.1");
-    let join_lock = root.path(enrol::serve::JOIN_LOCK_FILE);
+    let join_lock = root.path(enrol::JOIN_LOCK_FILE);
     let session = cias_host::files::try_lock(&join_lock, String::new).unwrap();
     assert_eq!(state_after_check(), LedgerState::Offered, "still joining");
 

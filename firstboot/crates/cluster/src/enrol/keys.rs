@@ -25,7 +25,7 @@ const MIN_RSA_MODULUS_BYTES: usize = 256;
 
 /// A public key that was parsed and found complete.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct PublicKey {
+pub struct PublicKey {
     key_type: &'static str,
     blob: String,
 }
@@ -33,7 +33,7 @@ pub(crate) struct PublicKey {
 impl PublicKey {
     /// Parses and validates one line: a type, a key, and maybe a comment, which is dropped. The
     /// error describes what was found instead.
-    pub(crate) fn parse(line: &str) -> Result<Self, String> {
+    pub fn parse(line: &str) -> Result<Self, String> {
         let line = line.trim_end_matches('\n');
         if line.len() > MAX_LINE_BYTES {
             return Err(format!("a line of {} bytes", line.len()));
@@ -75,18 +75,18 @@ impl PublicKey {
     }
 
     /// Type and key without a comment, as in `known_hosts`.
-    pub(crate) fn without_comment(&self) -> String {
+    pub fn without_comment(&self) -> String {
         format!("{} {}", self.key_type, self.blob)
     }
 
     /// A line of the file that has this key but is not the line for the node `name`.
-    pub(crate) fn conflicting_line<'t>(&self, text: &'t str, name: &str) -> Option<&'t str> {
+    pub fn conflicting_line<'t>(&self, text: &'t str, name: &str) -> Option<&'t str> {
         text.lines()
             .find(|line| self.is_on_line(line) && *line != self.authorized_keys_line(name))
     }
 
     /// The text of the file with this key for the node `name`, and without other keys of that node.
-    pub(crate) fn added_to(&self, text: &str, name: &str) -> String {
+    pub fn added_to(&self, text: &str, name: &str) -> String {
         let line = self.authorized_keys_line(name);
         let comment = format!("root@{name}");
         let is_wanted_line = |other: &str| other.trim_end() == line;
@@ -105,7 +105,7 @@ impl PublicKey {
     }
 
     /// The text of the file without this key.
-    pub(crate) fn removed_from(&self, text: &str) -> String {
+    pub fn removed_from(&self, text: &str) -> String {
         text.split_inclusive('\n')
             .filter(|line| !self.is_on_line(line))
             .collect()

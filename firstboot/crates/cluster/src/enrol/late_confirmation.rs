@@ -9,8 +9,7 @@ use cias_host::outcome::ErrorClass;
 use cias_host::system::Sysroot;
 use cias_platform::cluster::members::Members;
 
-use super::serve::JOIN_LOCK_FILE;
-use super::{returning, store};
+use super::{JOIN_LOCK_FILE, returning, store};
 use crate::ledger_store;
 
 /// On the Master: marks the nodes of `ledger` as members that have joined unnoticed, and returns

@@ -8,7 +8,6 @@ pub mod manage;
 pub mod policy;
 pub mod protocol;
 pub mod returning;
-pub mod serve;
 pub mod service;
 pub mod site_copy;
 pub mod store;
@@ -17,6 +16,9 @@ use anyhow::Result;
 use cias_host::system::System;
 use cias_host::{files, hex};
 use cias_site::{installed, region};
+
+/// The session that holds the lock on this file lets its node join.
+pub const JOIN_LOCK_FILE: &str = "/run/cias/join.lock";
 
 /// A keyed hash of the site's `key`, in hexadecimal, that tells the nodes of different sites apart.
 pub fn site_tag(key: &str) -> Result<String> {

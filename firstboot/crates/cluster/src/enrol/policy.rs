@@ -34,27 +34,27 @@ impl Approval {
 
 /// A server that has asked to join or was decided about.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct JoinApplication {
-    pub(crate) machine: MachineId,
+pub struct JoinApplication {
+    pub machine: MachineId,
     #[serde(rename = "standing")]
-    pub(crate) approval: Approval,
+    pub approval: Approval,
     /// The server's host name in the ledger.
-    pub(crate) name: String,
+    pub name: String,
     /// The server's address in the ledger.
-    pub(crate) address: Ipv4Addr,
+    pub address: Ipv4Addr,
     /// NICs and serial number as the server reported them; empty until it has asked.
     #[serde(rename = "who")]
-    pub(crate) hardware: HardwareId,
+    pub hardware: HardwareId,
     /// When this was written, in Unix time.
-    pub(crate) since: u64,
+    pub since: u64,
 }
 
 /// The enrolment state that all nodes share.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct EnrolmentState {
+pub struct EnrolmentState {
     /// Until when the window is open, in Unix time; 0 if it is closed.
     pub(crate) window_open_until: u64,
-    pub(crate) applications: BTreeMap<MachineId, JoinApplication>,
+    pub applications: BTreeMap<MachineId, JoinApplication>,
 }
 
 impl EnrolmentState {
@@ -67,7 +67,7 @@ impl EnrolmentState {
 
 /// Whether a server may join.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum PolicyVerdict {
+pub enum PolicyVerdict {
     Passes,
     /// Refused, with a keyword for the reason and the message.
     Refused(&'static str, String),
@@ -76,7 +76,7 @@ pub(crate) enum PolicyVerdict {
 }
 
 /// Applies the enrolment policy to the server that the ledger knows under `name`.
-pub(crate) fn apply_policy(
+pub fn apply_policy(
     site: &Site,
     enrolment: &EnrolmentState,
     machine: MachineId,
@@ -127,7 +127,7 @@ pub(crate) fn apply_policy(
 }
 
 /// What an administrator knows a server by: its MAC addresses, and then its serial number.
-pub(super) fn hardware_ids<'a>(macs: &'a [String], serial: Option<&'a String>) -> Vec<&'a str> {
+pub fn hardware_ids<'a>(macs: &'a [String], serial: Option<&'a String>) -> Vec<&'a str> {
     macs.iter().chain(serial).map(String::as_str).collect()
 }
 

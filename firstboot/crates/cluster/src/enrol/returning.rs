@@ -32,7 +32,7 @@ pub fn is_allowed(root: &Sysroot, machine: MachineId) -> Result<bool> {
 
 /// Withdraws the permission once a server has joined with `key`. The key is compared as well as the
 /// machine id, because a server with a new main board has another id than the one that was removed.
-pub(crate) fn revoke(root: &Sysroot, machine: MachineId, key: &str) -> Result<()> {
+pub fn revoke(root: &Sysroot, machine: MachineId, key: &str) -> Result<()> {
     let without_comment = |line: &str| PublicKey::parse(line).ok().map(|key| key.without_comment());
     for name in root.try_list_dir(RETURNING_DIR)? {
         let path = format!("{RETURNING_DIR}/{name}");

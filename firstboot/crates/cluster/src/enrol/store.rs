@@ -18,7 +18,7 @@ pub(crate) struct WindowFile {
 }
 
 /// Reads everything; [`ErrorClass::TryLater`] without the cluster's file system.
-pub(crate) fn read(root: &Sysroot) -> Result<EnrolmentState> {
+pub fn read(root: &Sysroot) -> Result<EnrolmentState> {
     if !pmxcfs::is_mounted(root) {
         return Err(ErrorClass::TryLater.error(format!(
             "the cluster's file system is not mounted at /etc/pve, so nobody knows who may join: {} shows why",
@@ -63,7 +63,7 @@ pub(crate) fn set_window(root: &Sysroot, until: u64) -> Result<()> {
     write_durably(root, ENROL_WINDOW, &WindowFile { until })
 }
 
-pub(crate) fn save_application(root: &Sysroot, application: &JoinApplication) -> Result<()> {
+pub fn save_application(root: &Sysroot, application: &JoinApplication) -> Result<()> {
     write_durably(
         root,
         &format!("{ENROL_SERVERS_DIR}/{}", application.machine),

@@ -84,11 +84,7 @@ pub fn of_member(root: &Sysroot, name: &str) -> Result<LinkAddresses> {
 
 /// The links that a new node needs beside the Master `name`. None are named for link 0 alone on the
 /// LAN, which is what `pvecm add` assumes.
-pub(crate) fn for_joining(
-    root: &Sysroot,
-    name: &str,
-    lan_address: Ipv4Addr,
-) -> Result<LinkAddresses> {
+pub fn for_joining(root: &Sysroot, name: &str, lan_address: Ipv4Addr) -> Result<LinkAddresses> {
     let mut links = of_member(root, name)?;
     if links == LinkAddresses::from([(0, lan_address)]) {
         links.clear();

@@ -8,7 +8,6 @@ pub mod changes;
 pub mod fetch;
 pub mod logins;
 pub mod merge;
-pub mod new_defaults;
 
 use std::time::Duration;
 
@@ -18,7 +17,7 @@ use cias_host::system::{Sysroot, System};
 use cias_platform::cluster::liveness;
 use cias_platform::cluster::members::Members;
 use cias_platform::pmxcfs;
-use cias_site::{Site, installed};
+use cias_site::{Site, former_defaults, installed};
 
 use self::logins::LoginChanges;
 use crate::last_cluster::{self, MEMBER_OF_FILE};
@@ -112,8 +111,18 @@ pub fn replace(root: &Sysroot, text: &str) -> Result<bool> {
     parse(root, text)?;
     files::copy(&path, &root.path(PREVIOUS_SITE_FILE))?;
     let has_changed = files::write_if_changed(&path, text, 0o600)?;
-    new_defaults::remove_marker(root, text)?;
+    remove_upgrade_marker(root, text)?;
     Ok(has_changed)
+}
+
+/// Removes the upgrade's marker once this node's new site file, `text`, means the same without it.
+fn remove_upgrade_marker(root: &Sysroot, text: &str) -> Result<()> {
+    if former_defaults::keep(text) != text {
+        return Ok(());
+    }
+    files::remove(&former_defaults::upgrade_marker(
+        &root.path(installed::SITE_FILE),
+    ))
 }
 
 #[cfg(test)]

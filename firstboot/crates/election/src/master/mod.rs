@@ -7,7 +7,7 @@
 //! [`state`] makes the decisions. It touches no socket, clock or file: the caller brings messages
 //! and the time, and executes the actions that come back. [`participant`] adds the voter set and
 //! the votes on disk, and [`wire`] the frames. The daemon that runs all this, and its simulator,
-//! are in `cias-master`.
+//! are in `cias-failover`.
 //!
 //! The models in `ci/model` check the rules.
 

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use anyhow::Result;
 use cias_cluster::peers;
-use cias_cluster::voting::failover_context::{FailoverContext, lock};
 use cias_cluster::voting::view::ElectorView;
 use cias_election::master::fencing_policy::{self, FencingClass, FencingPolicy};
 use cias_host::clock;
@@ -14,6 +13,7 @@ use cias_platform::cluster::conf;
 use cias_platform::guests::config::{self, GuestConfig};
 use cias_platform::guests::ha;
 
+use crate::failover_context::{FailoverContext, lock};
 use crate::local::processes;
 use crate::takeover::{opt_out, site_maintenance};
 use crate::{gateway, inventory};

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 
 use anyhow::Result;
-use cias_cluster::voting::failover_context::FailoverContext;
 use cias_cluster::voting::view::ElectorView;
 
+use crate::failover_context::FailoverContext;
 use crate::gateway;
 use crate::moves::executor::{self, MoveExecutor, MoveLock, MoveStep};
 use crate::moves::{self, MoveRecord};

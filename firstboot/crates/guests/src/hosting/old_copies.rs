@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 
 use anyhow::Result;
-use cias_cluster::voting::failover_context::FailoverContext;
 use cias_cluster::voting::view::ElectorView;
 use cias_host::system::System;
 use cias_notify::Event;
@@ -14,6 +13,7 @@ use cias_notify::event::EventKind;
 use cias_platform::guests::config;
 use cias_platform::programs::quiet_runner;
 
+use crate::failover_context::FailoverContext;
 use crate::set_aside::returned::{self, LeftoverConfig};
 use crate::set_aside::{self, SetAsideCopy};
 

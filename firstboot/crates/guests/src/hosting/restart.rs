@@ -8,7 +8,6 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::{Result, bail};
-use cias_cluster::voting::failover_context::{FailoverContext, lock};
 use cias_cluster::voting::view::ElectorView;
 use cias_election::master::fencing_policy::FencingClass;
 use cias_host::runner::Runner;
@@ -22,6 +21,7 @@ use cias_platform::guests::config::{self, GuestConfig};
 use cias_platform::guests::{GuestKind, commands, ha, host, local};
 use serde::{Deserialize, Serialize};
 
+use crate::failover_context::{FailoverContext, lock};
 use crate::local::control;
 use crate::moves::{self, GuestOwnership, timeline_line};
 use crate::set_aside::superseded;

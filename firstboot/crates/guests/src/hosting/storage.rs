@@ -7,12 +7,12 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use cias_cluster::voting::failover_context::{FailoverContext, lock};
 use cias_cluster::voting::view::ElectorView;
 use cias_host::clock;
 use cias_host::runner::{Command, Runner};
 use cias_host::system::Sysroot;
 
+use crate::failover_context::{FailoverContext, lock};
 use crate::local::processes;
 
 /// How long a read may hang before it is retried. A hanging read may be unkillable, so attempts

@@ -4,10 +4,10 @@
 use anyhow::{Context, Result};
 use cias_cluster::peers;
 use cias_cluster::voting::view::ElectorView;
+use cias_guests::inventory::describe_guest;
 use cias_guests::outlook::{self, Fate};
 use cias_guests::takeover::site_maintenance;
 use cias_host::system::{Sysroot, System};
-use cias_master::dead::describe_guest;
 use cias_platform::cluster::members::Members;
 use cias_platform::fencing::ha_status::HaStatus;
 use cias_platform::guests::config::{self, GuestConfig};

@@ -30,7 +30,7 @@ pub(crate) const GENERATED_HEADER: &str = "! Written by cias ";
 
 /// How often the health script runs, in seconds. keepalived 1.2.2 counts a run that takes longer as
 /// failed.
-pub(crate) const HEALTH_CHECK_SECONDS: u64 = 2;
+pub const HEALTH_CHECK_SECONDS: u64 = 2;
 
 /// How a node takes part in VRRP.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -121,7 +121,7 @@ pub(crate) fn configured_addresses(text: &str) -> Vec<(Ipv4Addr, u8)> {
 
 /// A checksum of the settings in which two keepaliveds must agree to hear each other. `None` if the
 /// configuration has none, or is the administrator's own. VRRP sends both in clear text.
-pub(crate) fn vrrp_checksum(text: &str) -> Option<u16> {
+pub fn vrrp_checksum(text: &str) -> Option<u16> {
     let text = text.strip_prefix(GENERATED_HEADER)?;
     let value = |keyword| {
         text.lines()
@@ -136,7 +136,7 @@ pub(crate) fn vrrp_checksum(text: &str) -> Option<u16> {
 
 /// The node's priority according to a configuration, without the platform's `offset`. It is 0 if
 /// the configuration has none.
-pub(crate) fn configured_priority(text: &str, offset: u8) -> u8 {
+pub fn configured_priority(text: &str, offset: u8) -> u8 {
     let entries = parse(text)
         .unwrap_or_default()
         .into_iter()

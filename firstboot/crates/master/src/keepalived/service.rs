@@ -15,7 +15,7 @@ use rustix::process::{Pid, setpriority_process};
 
 use super::hidden_vip;
 
-pub(crate) const KEEPALIVED_PROGRAM: &str = mismatch::KEEPALIVED_PROGRAM;
+pub const KEEPALIVED_PROGRAM: &str = mismatch::KEEPALIVED_PROGRAM;
 
 /// The name of the init script and of the processes.
 pub const KEEPALIVED_SERVICE: &str = "keepalived";
@@ -34,7 +34,7 @@ pub(crate) const RELOAD_MARKER: &str = "/run/cias/keepalived-unread";
 const START_STOP_TIMEOUT: Duration = Duration::from_secs(15);
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum KeepalivedState {
+pub enum KeepalivedState {
     Running,
     /// Nobody has started keepalived since the boot, or somebody has stopped it.
     #[default]
@@ -43,7 +43,7 @@ pub(crate) enum KeepalivedState {
     Crashed,
 }
 
-pub(crate) fn keepalived_state(root: &Sysroot) -> KeepalivedState {
+pub fn keepalived_state(root: &Sysroot) -> KeepalivedState {
     // This is read first, because a starting keepalived may write its PID at any moment.
     let was_started = has_pid(root, PID_FILE);
     if root.is_process_running(PID_FILE, KEEPALIVED_SERVICE) {
@@ -72,7 +72,7 @@ fn running_child_pid_files(root: &Sysroot) -> impl Iterator<Item = &'static str>
 /// Gives the advertisements and the health script the highest CPU priority, above the -19 of the
 /// `MooseFS` daemons. A script that takes more than 2 s counts as failed, so a busy Master would
 /// otherwise lose its role, and no busy node could take it.
-pub(crate) fn raise_cpu_priority(root: &Sysroot) {
+pub fn raise_cpu_priority(root: &Sysroot) {
     let processes = running_child_pid_files(root)
         .filter_map(|file| Pid::from_raw(root.read_trimmed(file)?.parse().ok()?));
     for process in processes {
@@ -100,7 +100,7 @@ pub fn stop_keepalived(system: &System) -> Result<()> {
 
 /// Starts keepalived. If somebody else has started it meanwhile, only reloads a changed
 /// configuration.
-pub(crate) fn start(system: &System) -> Result<()> {
+pub fn start(system: &System) -> Result<()> {
     if keepalived_state(&system.root) == KeepalivedState::Running {
         if system.root.exists(RELOAD_MARKER) {
             reload(system)?;

@@ -2,11 +2,10 @@
 //! stops it if the node has priority 0 or packages that differ from the cluster's.
 
 use std::os::unix::fs::PermissionsExt;
-use std::sync::Mutex;
+use std::sync::{Mutex, PoisonError};
 
 use anyhow::{Context, Result};
 use cias_cluster::mismatch;
-use cias_cluster::voting::failover_context::lock;
 use cias_cluster::voting::view::ElectorView;
 use cias_host::files;
 use cias_host::system::{Sysroot, System};
@@ -37,10 +36,10 @@ const FOREIGN_CONF_BACKUP: &str = "/etc/keepalived/keepalived.conf.before";
 const SECRETS_DIR: &str = "/etc/cias";
 
 /// This file exists from `cias switch` to this node until `cias release`.
-pub(crate) const MANUAL_SWITCH_MARKER: &str = "/var/lib/cias/switched";
+pub const MANUAL_SWITCH_MARKER: &str = "/var/lib/cias/switched";
 
 /// This file exists while this node takes the role from a Master that shuts down or is evacuated.
-pub(crate) const SUCCESSION_MARKER: &str = "/run/cias/succeeding";
+pub const SUCCESSION_MARKER: &str = "/run/cias/succeeding";
 
 pub struct ConfigureKeepalived {
     site: Site,
@@ -218,12 +217,12 @@ impl ConfigureKeepalived {
     }
 
     /// Makes this node preempt any other, or gives it its normal priority back.
-    pub(crate) fn set_manual(&self, system: &System, is_manual: bool) -> Result<()> {
+    pub fn set_manual(&self, system: &System, is_manual: bool) -> Result<()> {
         self.set_marker(system, MANUAL_SWITCH_MARKER, is_manual)
     }
 
     /// Like [`Self::set_manual`], but only until the next boot.
-    pub(crate) fn set_succeeding(&self, system: &System, is_succeeding: bool) -> Result<()> {
+    pub fn set_succeeding(&self, system: &System, is_succeeding: bool) -> Result<()> {
         self.set_marker(system, SUCCESSION_MARKER, is_succeeding)
     }
 
@@ -231,7 +230,7 @@ impl ConfigureKeepalived {
         /// A command and the failover manager may both take a priority back.
         static CHANGING: Mutex<()> = Mutex::new(());
 
-        let _changing = lock(&CHANGING);
+        let _changing = CHANGING.lock().unwrap_or_else(PoisonError::into_inner);
         let path = system.root.path(marker);
         if is_set {
             files::write(&path, "", 0o644)?;

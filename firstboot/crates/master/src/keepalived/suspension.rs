@@ -16,7 +16,7 @@ use super::service::{self, KeepalivedState};
 
 /// The failover manager starts keepalived again only if this file exists, so one that the
 /// administrator has stopped stays so. After [`suspend`], it has the monotonic time of the start.
-pub(crate) const RESTART_MARKER: &str = "/run/cias/keepalived-rests";
+pub const RESTART_MARKER: &str = "/run/cias/keepalived-rests";
 
 /// The election daemons restart with the new site file meanwhile, which is not to move the role.
 const SUSPENSION_TIME: Duration = Duration::from_secs(30);
@@ -34,7 +34,7 @@ pub fn suspend(system: &System) -> Result<()> {
 }
 
 /// Whether the stop of [`suspend`] still lasts.
-pub(crate) fn is_suspended(root: &Sysroot, view: &ElectorView) -> bool {
+pub fn is_suspended(root: &Sysroot, view: &ElectorView) -> bool {
     // A Master of release 0.5.0 does not tell its settings.
     let is_master_unknown = view
         .leader()
@@ -50,14 +50,14 @@ pub(crate) fn is_start_pending(root: &Sysroot) -> bool {
 }
 
 /// Whether another node has the role, with other VRRP settings than this one.
-pub(crate) fn stands_by(root: &Sysroot, view: &ElectorView) -> bool {
+pub fn stands_by(root: &Sysroot, view: &ElectorView) -> bool {
     // The view's own status is too old: `cias run` starts keepalived right after writing the file.
     root.read_trimmed(KEEPALIVED_CONF)
         .is_some_and(|config| differs_from_master(view, conf::vrrp_checksum(&config)))
 }
 
 /// Whether the VRRP settings with this `checksum` differ from those of another node that has the role.
-pub(crate) fn differs_from_master(view: &ElectorView, checksum: Option<u16>) -> bool {
+pub fn differs_from_master(view: &ElectorView, checksum: Option<u16>) -> bool {
     let leader = view.leader().filter(|(id, _)| *id != view.me);
     let theirs = leader.and_then(|(_, leader)| leader.vrrp_checksum);
     checksum

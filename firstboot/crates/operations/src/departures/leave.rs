@@ -4,12 +4,12 @@ use anyhow::{Context, Result};
 use cias_cluster::enrol::keys::CLUSTER_AUTHORIZED_KEYS;
 use cias_cluster::peers::{self, ClusterPeer};
 use cias_cluster::{database, remote, root_keys};
+use cias_failover::shutdown;
 use cias_guests::Plan;
 use cias_guests::set_aside::{self, returned};
 use cias_host::files;
 use cias_host::outcome::ErrorClass;
 use cias_master::keepalived;
-use cias_master::services::{self, StopReason};
 use cias_platform::cluster::members::{self, Members};
 use cias_platform::cluster::{conf, durability, ha_fencing, stack};
 use cias_platform::pmxcfs::synthetic::LOCK_TIMEOUT;
@@ -185,7 +185,7 @@ fn hand_everything_over(
 
     root_keys::back_up(local_node.root)?;
     storage.confirm(local_node)?;
-    services::stop(local_node.system, StopReason::Shutdown)?;
+    shutdown::stop_services(local_node.system)?;
     Ok(done)
 }
 

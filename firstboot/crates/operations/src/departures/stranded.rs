@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use cias_failover::dead;
 use cias_guests::moves::executor::{self, MoveStep};
 use cias_guests::moves::{self, MoveRecord, put_back};
 use cias_guests::restore::archive::{self, ArchiveChooser, RestoreTrigger};
 use cias_guests::restore::{self, DISK_COPY_TIMEOUT};
 use cias_guests::{Guest, GuestState, Intent, Inventory, Plan, inventory};
 use cias_host::wait::Wait;
-use cias_master::dead;
 use cias_platform::guests::config::{self, DiskSharing};
 use cias_platform::guests::{GuestKind, ha};
 use cias_platform::pmxcfs;

@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::Result;
 use cias_cluster::peers;
 use cias_cluster::voting::view::ElectorView;
+use cias_failover::switch;
 use cias_guests::ha::{ha_manager, placements};
 use cias_guests::inventory::{self, Targets};
 use cias_guests::local::control;
@@ -19,7 +20,6 @@ use cias_guests::obstacles::{inspect_guest, objection_of_target, obstacles_to_an
 use cias_guests::restore::DISK_COPY_TIMEOUT;
 use cias_guests::{Guest, GuestMove, GuestState, Intent, Inventory, MoveMethod, Plan, Refusal};
 use cias_host::files;
-use cias_master::switch;
 use cias_platform::cluster::members::Members;
 use cias_platform::guests::{GuestKind, commands, config, local};
 use cias_storage::backup::from_peer;

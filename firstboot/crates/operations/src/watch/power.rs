@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use anyhow::Result;
 use cias_cluster::peers::{self, ClusterPeer};
+use cias_failover::elector::shutdown;
 use cias_guests::local::acpi;
 use cias_host::runner::Runner;
 use cias_host::system::System;
 use cias_host::{outcome, parallel};
-use cias_master::elector::shutdown;
 use cias_notify::event;
 use cias_platform::cluster::ha_fencing::{self, HaDaemon};
 use cias_platform::guests::{GuestKind, commands, ha, local};

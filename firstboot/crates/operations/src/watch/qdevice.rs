@@ -4,7 +4,7 @@
 use std::net::Ipv4Addr;
 
 use anyhow::{Result, bail, ensure};
-use cias_cluster::enrol::serve::JOIN_LOCK_FILE;
+use cias_cluster::enrol::JOIN_LOCK_FILE;
 use cias_cluster::peers::{self, ClusterPeer};
 use cias_cluster::qdevice::{QDEVICE_FAILURE_FILE, QdeviceState};
 use cias_cluster::{remote, site_file};
