@@ -20,9 +20,10 @@ use cias_platform::cluster::daemon::{self, KEEP_STOPPED_MARKER};
 use cias_platform::cluster::{self, conf, liveness, pmxcfs_crash, stack};
 use cias_platform::pmxcfs;
 use cias_site::Site;
-use cias_state::{agent, journal, pause};
 use nix::fcntl::Flock;
 use cias_cluster::enrol::JOIN_LOCK_FILE;
+use cias_master::step_down::read_stop_reason;
+use cias_state::{journal, pause};
 
 use super::backoff::Backoff;
 
@@ -216,7 +217,7 @@ fn check_not_stopped_on_purpose(system: &System, site: &Site) -> Result<()> {
     if cias_storage::moosefs::daemon::services_were_stopped(root) {
         return Err(ErrorClass::TryLater.error("this node is shutting down"));
     }
-    match agent::read_stop_reason(system, &site.network.ports)? {
+    match read_stop_reason(system, &site.network.ports)? {
         Some(stopped) => Err(ErrorClass::TryLater.error(stopped.reason)),
         None => Ok(()),
     }

@@ -15,7 +15,7 @@ use cias_host::interfaces::BOND;
 use cias_host::system::Sysroot;
 use cias_machine::facts::ServerFacts;
 use cias_site::Site;
-use cias_state::nic_record::PREFER_FASTEST_MARKER;
+use cias_cluster::bond::nic_record::PREFER_FASTEST_MARKER;
 
 use super::nic_watcher::ROUND_DURATION;
 use super::reporter::Reporter;

@@ -16,8 +16,8 @@ use cias_setup::bond::decide::{BondAction, NicView, decide};
 use cias_setup::identity::hardware;
 use cias_site::Site;
 use cias_state::journal;
-use cias_state::nic_record::{NicRecord, NicState, RecordedNic};
 use cias_state::repeated_error::RepeatedError;
+use cias_cluster::bond::nic_record::{NicRecord, NicState, RecordedNic};
 
 use super::fastest_nic::FastestNicSelector;
 use super::reporter::Reporter;

@@ -17,13 +17,13 @@ use cias_state::agent::AgentState;
 use cias_state::catalog;
 use cias_state::jobs::JobFailure;
 use cias_state::journal::JournalState;
-use cias_state::nic_record::NicRecord;
 use cias_status_page::snapshot::Event;
 use cias_storage::moosefs::history::HistoryLabel;
 use cias_storage::moosefs::scrub_record::ScrubRecord;
 use cias_storage::recovery::bundle::Bundle;
 use serde::Serialize;
 use serde_json::Value;
+use cias_cluster::bond::nic_record::NicRecord;
 
 use crate::support::released;
 

@@ -23,12 +23,13 @@ use cias_platform::cluster::members::Members;
 use cias_platform::pmxcfs;
 use cias_site::{NodeIdentity, Site, installed};
 use cias_state::role::{MasterRole, is_voting};
-use cias_state::{agent, journal, runtime};
 use nix::sys::stat::{Mode, umask};
+use cias_state::{journal, runtime};
 
 use crate::keepalived::conf::SCRIPT_PROGRAM;
 use crate::verdict::{self, MasterVerdict, UptimeInstant, VALID_FOR_SECONDS};
 use crate::without_error_label;
+use crate::step_down::read_stop_reason;
 
 /// How long `cias check-master` waits for a check of its own: less than the interval of
 /// keepalived's health script, because keepalived may run it.
@@ -189,7 +190,7 @@ fn identity_if_master(root: &Sysroot) -> Result<NodeIdentity> {
 pub fn ensure_is_master(system: &System, site: &Site) -> Result<()> {
     let root = &system.root;
     let not_master = |reason: String| Err(ErrorClass::TryLater.error(reason));
-    if let Some(stopped) = agent::read_stop_reason(system, &site.network.ports)? {
+    if let Some(stopped) = read_stop_reason(system, &site.network.ports)? {
         return not_master(format!("this machine has stopped: {}", stopped.reason));
     }
     let identity = identity_if_master(root)?;

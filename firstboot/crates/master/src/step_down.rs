@@ -3,11 +3,30 @@
 //! reach only the other founder.
 
 use cias_host::system::System;
+use anyhow::Result;
+use cias_machine::facts::ServerFacts;
+use cias_site::NicRules;
+use cias_state::agent::{AgentStateFile, AGENT_STATE_FILE};
+use cias_state::agent;
 
 use crate::action_outcome::ActionOutcome;
 use crate::services::{self, StopReason};
 
-/// Gives these up until the next boot. Idempotent.
+/// Why this server has stopped, if it has.
+pub fn read_stop_reason(system: &System, rules: &NicRules) -> Result<Option<agent::StopReason>> {
+    let root = &system.root;
+    if !root.try_exists(AGENT_STATE_FILE)? {
+        return Ok(None);
+    }
+
+    let facts = ServerFacts::gather_with_rules(root, system.runner, rules);
+    Ok(match agent::read(root, &facts.hardware_id())? {
+        AgentStateFile::Valid(state) => state.stopped,
+        AgentStateFile::Missing | AgentStateFile::Unusable(_) => None,
+    })
+}
+
+/// Gives those services up until the next boot. Idempotent.
 pub fn withdraw(system: &System) -> ActionOutcome {
     match services::stop(system, StopReason::GivingWay) {
         Ok(()) => ActionOutcome::Withdrawn,

@@ -9,9 +9,9 @@ use cias_machine::facts::{ServerFacts, minimum, nic_rules};
 use cias_platform::{init, network};
 use cias_site::Site;
 use cias_state::agent::{self, AgentState, AgentStateFile};
-use cias_state::nic_record::NicRecord;
 use cias_state::{engine, journal};
 use clap::ValueEnum;
+use cias_cluster::bond::nic_record::NicRecord;
 
 use crate::identity::{self, BootstrapState, ExistingFiles, IdentityPlan};
 use crate::{adopt, bond, rejoin};

@@ -11,14 +11,14 @@ use cias_host::runner::Command;
 use cias_host::system::{Sysroot, System};
 use cias_machine::facts::ServerFacts;
 use cias_master::action_outcome::ActionOutcome;
-use cias_master::step_down::withdraw;
 use cias_notify::Event;
 use cias_site::{NicRules, NodeIdentity, Site, installed};
 use cias_state::agent::{self, StopReason};
 use cias_state::journal::{self, Journal, JournalState, WorkProgress};
-use cias_state::nic_record::NicRecord;
 use cias_state::{engine, pause};
 use cias_storage::disks::barriers;
+use cias_cluster::bond::nic_record::NicRecord;
+use cias_master::step_down::{read_stop_reason, withdraw};
 
 use crate::identity::hardware::{self, HardwareMatch, ServerIds};
 use crate::identity::{self, IdentityPlan};
@@ -79,7 +79,7 @@ pub fn run(request: &RunRequest) -> Result<()> {
 
     rejoin::reset_removed_node(&system, &mut journal)?;
     let site = LazySite::default();
-    let stopped = agent::read_stop_reason(&system, &site.nic_rules(&system.root))?;
+    let stopped = read_stop_reason(&system, &site.nic_rules(&system.root))?;
     let result = match &stopped {
         Some(stopped) => refuse_stopped_server(&system, stopped),
         None => run_stages(request, &system, &site, &mut journal),

@@ -10,10 +10,9 @@ use cias_election::founder::frame::IdentityOffer;
 use cias_election::founder::rank::FounderProgress;
 use cias_host::files;
 use cias_host::outcome::ErrorClass;
-use cias_host::system::{Sysroot, System};
-use cias_machine::facts::ServerFacts;
-use cias_site::{HardwareId, NicRules};
 use serde::{Deserialize, Serialize};
+use cias_site::HardwareId;
+use cias_host::system::Sysroot;
 
 /// Only root may read this file.
 pub const AGENT_STATE_FILE: &str = "/var/lib/cias/agent.json";
@@ -66,20 +65,6 @@ pub struct StopReason {
     pub reason: String,
     /// The server was removed from its cluster.
     pub is_retired: bool,
-}
-
-/// Why this server has stopped, if it has.
-pub fn read_stop_reason(system: &System, rules: &NicRules) -> Result<Option<StopReason>> {
-    let root = &system.root;
-    if !root.try_exists(AGENT_STATE_FILE)? {
-        return Ok(None);
-    }
-
-    let facts = ServerFacts::gather_with_rules(root, system.runner, rules);
-    Ok(match read(root, &facts.hardware_id())? {
-        AgentStateFile::Valid(state) => state.stopped,
-        AgentStateFile::Missing | AgentStateFile::Unusable(_) => None,
-    })
 }
 
 /// An identity that a Master offered.

@@ -12,7 +12,6 @@ pub mod engine;
 pub mod events;
 pub mod jobs;
 pub mod journal;
-pub mod nic_record;
 pub mod owned_file;
 pub mod pause;
 pub mod port_delay;

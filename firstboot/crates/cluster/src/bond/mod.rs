@@ -1,5 +1,6 @@
 //! The LAN's bond in the running kernel.
 
+pub mod nic_record;
 mod bridge_listener;
 pub mod probe;
 pub mod speeds;

@@ -6,11 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use cias_platform::guests::config::{DiskSharing, GuestConfig};
 use cias_site::{RestoreTime, Site};
 use serde::{Deserialize, Serialize};
-
-use super::guest_lease::GUEST_LEASE;
 
 /// How long before its restore a local guest is frozen. It covers the watchdog, and the time that
 /// Proxmox VE takes to notice that a node is gone.
@@ -30,25 +27,6 @@ pub enum FencingClass {
     Local,
     /// Never frozen, and moved only on the administrator's command.
     Pinned,
-}
-
-impl FencingClass {
-    /// Classifies a guest by its configuration. `local_grace` comes from [`local_grace`], and is
-    /// `None` if local guests are never restored automatically.
-    pub fn of(guest: &GuestConfig, is_gateway: bool, local_grace: Option<Duration>) -> Self {
-        if guest.is_bound_to_node || guest.has_unfenceable_disk() {
-            return Self::Pinned;
-        }
-        if guest.disk_sharing != DiskSharing::Local || is_gateway {
-            return Self::Movable;
-        }
-
-        match local_grace {
-            None => Self::Pinned,
-            Some(grace) if grace > GUEST_LEASE => Self::Local,
-            Some(_) => Self::Movable,
-        }
-    }
 }
 
 /// How a node treats its guests when it has no lease.

@@ -15,8 +15,8 @@ use cias_platform::guests::ha;
 
 use crate::failover_context::{FailoverContext, lock};
 use crate::local::processes;
-use crate::takeover::{opt_out, site_maintenance};
 use crate::{gateway, inventory};
+use crate::takeover::{fencing_class, opt_out, site_maintenance};
 
 /// How often the configurations are read while no guest starts or stops.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(10);
@@ -103,7 +103,7 @@ fn classify_guests(context: &FailoverContext, own_name: &str) -> Result<FencingP
                 if guest.lock == "backup" && running.get(&id).is_some_and(was_started_paused) {
                     FencingClass::BackupOnly
                 } else {
-                    FencingClass::of(&guest, gateway == Some(id), local_grace)
+                    fencing_class(&guest, gateway == Some(id), local_grace)
                 }
             }
         };

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use cias_cluster::voting::view::ElectorView;
-use cias_election::master::fencing_policy::{FencingClass, automatic_restore_delay};
+use cias_election::master::fencing_policy::automatic_restore_delay;
 use cias_host::clock;
 use cias_host::system::Sysroot;
 use cias_platform::cluster::conf::{self, ClusterConf};
@@ -30,7 +30,8 @@ use crate::Guest;
 use crate::ha::ha_resources::{self, MIN_VOTES};
 use crate::takeover::absence::{LocalGuestState, LostNode};
 use crate::takeover::{
-    self, ReasonToLeave, TakeoverCandidate, TakeoverDecision, opt_out, site_maintenance,
+    self, ReasonToLeave, TakeoverCandidate, TakeoverDecision, fencing_class, opt_out,
+    site_maintenance,
 };
 
 /// The active HA manager writes its status every ten seconds, and is replaced within three minutes.
@@ -288,7 +289,7 @@ impl<'a> Restarter<'a> {
         }
 
         let restore_delay = automatic_restore_delay(self.site, nodes, false);
-        let class = FencingClass::of(config, guest.is_gateway, restore_delay);
+        let class = fencing_class(config, guest.is_gateway, restore_delay);
         let lost = LostNode {
             last_heard: Duration::ZERO,
             running_guests: Some([(config.id, class)].into()),

@@ -11,6 +11,7 @@ use std::time::Duration;
 use cias_election::master::fencing_policy::FencingClass;
 use cias_platform::guests::config::{DiskSharing, GuestConfig};
 use cias_site::Site;
+use cias_election::master::guest_lease::GUEST_LEASE;
 
 use self::absence::{LocalGuestState, LostNode};
 
@@ -147,6 +148,25 @@ pub fn decide(
     TakeoverDecision::Leave(reason)
 }
 
+/// Classifies a guest by its configuration. `local_grace` comes from [`local_grace`], and is
+/// `None` if local guests are never restored automatically.
+///
+/// [`local_grace`]: cias_election::master::fencing_policy::local_grace
+pub fn fencing_class(guest: &GuestConfig, is_gateway: bool, local_grace: Option<Duration>) -> FencingClass {
+    if guest.is_bound_to_node || guest.has_unfenceable_disk() {
+        return FencingClass::Pinned;
+    }
+    if guest.disk_sharing != DiskSharing::Local || is_gateway {
+        return FencingClass::Movable;
+    }
+
+    match local_grace {
+        None => FencingClass::Pinned,
+        Some(grace) if grace > GUEST_LEASE => FencingClass::Local,
+        Some(_) => FencingClass::Movable,
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use cias_host::testing::Tree;
@@ -216,7 +236,7 @@ mod tests {
         ] {
             let site = example_site();
             let config = read(text);
-            assert_eq!(FencingClass::of(&config, false, DELAY), class, "{text}");
+            assert_eq!(fencing_class(&config, false, DELAY), class, "{text}");
             assert_eq!(
                 decision(&site, &lost_node(class, LocalGuestState::MayRun), &config),
                 at_first,
@@ -244,7 +264,7 @@ mod tests {
         let frozen = lost_node(FencingClass::Movable, LocalGuestState::Frozen);
 
         assert_eq!(
-            FencingClass::of(&config, true, DELAY),
+            fencing_class(&config, true, DELAY),
             FencingClass::Movable
         );
         assert_eq!(

@@ -7,8 +7,8 @@ use cias_cluster::bond;
 use cias_cluster::bond::speeds::uneven_bonds;
 use cias_host::system::System;
 use cias_platform::json_file::{JsonFile, Lenient};
-use cias_state::nic_record::PREFER_FASTEST_MARKER;
 use cias_status_page::problem::{FindingKind, Problem};
+use cias_cluster::bond::nic_record::PREFER_FASTEST_MARKER;
 
 use super::{Outcome, ProbedNode, warning};
 

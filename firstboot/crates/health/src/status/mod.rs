@@ -28,11 +28,12 @@ use cias_state::journal::{self, JournalState, StageRecord, WorkProgress};
 use cias_state::slow_step::SlowStep;
 use cias_state::update::UpdateRecord;
 use cias_state::waits::WaitRecord;
-use cias_state::{nic_record, runtime};
 use cias_status_page::problem::FindingKind;
 use cias_status_page::promises::ProbeResult;
 use cias_storage::moosefs::diskless::{DISKLESS_WARNING, is_diskless};
 use serde::Serialize;
+use cias_cluster::bond::nic_record;
+use cias_state::runtime;
 
 use self::votes::ElectionStatus;
 

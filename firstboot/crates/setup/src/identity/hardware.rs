@@ -16,7 +16,7 @@ use cias_machine::facts::disks::{DiskSource, system_disk};
 use cias_platform::network;
 use cias_site::{HardwareId, Site, installed};
 use cias_state::journal::{self, Journal, JournalState, MAC_PREFIX, SERIAL_PREFIX, WorkProgress};
-use cias_state::nic_record::NicRecord;
+use cias_cluster::bond::nic_record::NicRecord;
 
 use super::interfaces::{self, INTERFACES_FILE};
 use super::nic_names;

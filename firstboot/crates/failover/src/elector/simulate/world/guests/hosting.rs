@@ -9,6 +9,7 @@ use cias_guests::moves::GuestOwnership;
 use cias_guests::takeover::ownership_check::{
     self, OwnershipAction, OwnershipReply, PresentGuests,
 };
+use cias_guests::takeover::fencing_class;
 
 use super::{ClusterSimulation, config, is_local};
 use crate::elector::simulate::group::{ServerSet, machine_id, server_index, server_name};
@@ -60,7 +61,7 @@ impl ClusterSimulation<'_> {
             false,
         );
         let local_grace = restore_delay.map(fencing_policy::local_grace);
-        let classify = |guest| (guest, FencingClass::of(&config(guest), false, local_grace));
+        let classify = |guest| (guest, fencing_class(&config(guest), false, local_grace));
         let guests = files
             .guests_of(index)
             .map(classify)
