@@ -7,3 +7,4 @@
 
 mod agent;
 pub mod cli;
+mod support;

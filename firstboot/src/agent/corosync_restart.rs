@@ -10,20 +10,20 @@ use std::fs::File;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use cias_cluster::enrol::JOIN_LOCK_FILE;
 use cias_health::doctor;
 use cias_health::examination::compare;
 use cias_host::files;
 use cias_host::outcome::ErrorClass;
 use cias_host::system::{Sysroot, System};
+use cias_master::step_down::read_stop_reason;
 use cias_operations::common::node_lock::OPERATION_LOCK_FILE;
 use cias_platform::cluster::daemon::{self, KEEP_STOPPED_MARKER};
 use cias_platform::cluster::{self, conf, liveness, pmxcfs_crash, stack};
 use cias_platform::pmxcfs;
 use cias_site::Site;
-use nix::fcntl::Flock;
-use cias_cluster::enrol::JOIN_LOCK_FILE;
-use cias_master::step_down::read_stop_reason;
 use cias_state::{journal, pause};
+use nix::fcntl::Flock;
 
 use super::backoff::Backoff;
 

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Instant;
 
 use anyhow::Result;
+use cias_cluster::bond::nic_record::PREFER_FASTEST_MARKER;
 use cias_cluster::bond::probe::NicProbe;
 use cias_cluster::bond::speeds::{UnevenBond, uneven_bonds};
 use cias_cluster::bond::{activate_in, attribute};
@@ -15,7 +16,6 @@ use cias_host::interfaces::BOND;
 use cias_host::system::Sysroot;
 use cias_machine::facts::ServerFacts;
 use cias_site::Site;
-use cias_cluster::bond::nic_record::PREFER_FASTEST_MARKER;
 
 use super::nic_watcher::ROUND_DURATION;
 use super::reporter::Reporter;

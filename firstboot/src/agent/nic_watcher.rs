@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
+use cias_cluster::bond::nic_record::{NicRecord, NicState, RecordedNic};
 use cias_cluster::bond::probe::{NicProbe, Reception};
 use cias_cluster::bond::{activate, active_nic, attribute, has_link, is_active_backup};
 use cias_election::founder::timing::DiscoveryTiming;
@@ -17,7 +18,6 @@ use cias_setup::identity::hardware;
 use cias_site::Site;
 use cias_state::journal;
 use cias_state::repeated_error::RepeatedError;
-use cias_cluster::bond::nic_record::{NicRecord, NicState, RecordedNic};
 
 use super::fastest_nic::FastestNicSelector;
 use super::reporter::Reporter;

@@ -29,9 +29,9 @@ use cias_platform::cluster::{ha_fencing, liveness};
 use cias_platform::network::pve_firewall;
 use cias_platform::programs::quiet_runner;
 use cias_platform::{apt, fencing, pmxcfs, zfs};
+use cias_setup::network;
 use cias_setup::provision::package_mismatch::ComparePackages;
 use cias_setup::site_file::TakeSiteFile;
-use cias_setup::{hooks, network};
 use cias_site::Site;
 use cias_site::gateway::GatewayKind;
 use cias_state::repeated_error::RepeatedError;
@@ -356,7 +356,7 @@ fn watch_qdevice(root: &Sysroot) -> Result<()> {
 /// Hooks run in a process of their own, which outlives a restart of the agent.
 fn run_due_hooks(root: &Sysroot) -> Result<()> {
     let site = cias_site::installed::load(root)?;
-    if hooks::has_work(root, &site)? {
+    if cias_hooks::has_work(root, &site)? {
         // Each script has its own time limit, and together they may take days.
         let command = Command::new("cias-firstboot").args(["hook", "run"]);
         quiet_runner().run(&command.timeout(Duration::from_hours(365 * 24)))?;

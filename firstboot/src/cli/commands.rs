@@ -8,10 +8,10 @@ use cias_cluster::enrol::policy::Approval;
 use cias_election::founder::simulate::{self, SimulationOptions};
 use cias_failover::elector::{self, daemon, witness};
 use cias_failover::{dead, manager, shutdown, switch, thaw};
+use cias_health::power_cut;
 use cias_health::status::install_announcer::InstallAnnouncer;
 use cias_health::status::summary::StatusSummary;
 use cias_health::status::{NodeStatus, banner, collector, page};
-use cias_health::{power_cut, support};
 use cias_host::colour::Palette;
 use cias_host::outcome::ErrorClass;
 use cias_host::runner::HostRunner;
@@ -20,15 +20,15 @@ use cias_machine::facts::disks::DiskSource;
 use cias_machine::install::survey::Survey;
 use cias_machine::install::{postinstall, preinstall, unattended};
 use cias_master::transitions::{self, VipTransition};
-use cias_master::{enrol_session, role};
+use cias_master::{enrol_session, management_files, role};
 use cias_notify::test_message;
-use cias_setup::{adopt, management_files, plan, run, start_over};
+use cias_setup::{adopt, plan, run, start_over};
 use cias_status_page::snapshot::Level;
 use cias_storage::backup;
 
 use super::print::{print, print_coloured, print_line};
-use crate::agent;
 use crate::cli::{self, Cli, Command};
+use crate::{agent, support};
 
 const RUNS_PER_PROGRESS_LINE: u64 = 250;
 

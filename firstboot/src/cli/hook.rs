@@ -5,7 +5,6 @@ use cias_host::interrupt::Interrupt;
 use cias_host::system::{Sysroot, System};
 use cias_operations::OperationReport;
 use cias_platform::{command, programs};
-use cias_setup::hooks;
 use cias_site::installed;
 use clap::Subcommand;
 use serde_json::json;
@@ -52,7 +51,7 @@ impl HookCommand {
 
 fn list(root: &Sysroot, output: OutputArgs) -> Result<()> {
     root.require_root("cias hook list")?;
-    let statuses = hooks::statuses(root, &installed::load(root)?)?;
+    let statuses = cias_hooks::statuses(root, &installed::load(root)?)?;
     print(output.json, &json!({ "hooks": statuses }), || {
         if statuses.is_empty() {
             return "the cluster has no hooks\n".to_owned();
@@ -71,8 +70,8 @@ fn run(root: &Sysroot, name: Option<String>) -> Result<OperationReport> {
     let system = System::new(root.clone(), &runner);
 
     let done = match name {
-        Some(name) => hooks::run_now(&system, &name).map(|()| vec![name])?,
-        None => hooks::run_due(&system)?,
+        Some(name) => cias_hooks::run_now(&system, &name).map(|()| vec![name])?,
+        None => cias_hooks::run_due(&system)?,
     };
     if done.is_empty() {
         return Ok(OperationReport::from_steps(["no hook is due on this node"]));

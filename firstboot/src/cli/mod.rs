@@ -23,7 +23,7 @@ use std::path::{Path, PathBuf};
 
 use cias_host::logging::Verbosity;
 use cias_host::outcome::EXIT_CODES_HELP;
-use cias_setup::management_files::aliases;
+use cias_master::management_files::aliases;
 use clap::{Args, Parser, Subcommand};
 
 pub use enrol::EnrolCommand;

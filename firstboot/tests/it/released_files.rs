@@ -6,6 +6,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail, ensure};
+use cias_cluster::bond::nic_record::NicRecord;
 use cias_cluster::peers::{ClusterPeer, NodeSshKeys};
 use cias_election::founder::ledger::Ledger;
 use cias_host::testing::{JsonFormat, json_format};
@@ -23,7 +24,6 @@ use cias_storage::moosefs::scrub_record::ScrubRecord;
 use cias_storage::recovery::bundle::Bundle;
 use serde::Serialize;
 use serde_json::Value;
-use cias_cluster::bond::nic_record::NicRecord;
 
 use crate::support::released;
 
@@ -32,6 +32,7 @@ const JSON_FORMATS: &[&[JsonFormat]] = &[
     cias_cluster::testing::json_formats::JSON_FORMATS,
     cias_guests::testing::json_formats::JSON_FORMATS,
     cias_health::testing::JSON_FORMATS,
+    cias_hooks::testing::JSON_FORMATS,
     cias_notify::testing::JSON_FORMATS,
     cias_operations::testing::JSON_FORMATS,
     cias_setup::testing::JSON_FORMATS,

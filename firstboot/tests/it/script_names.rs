@@ -4,7 +4,7 @@ use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::process::{Command, Output};
 
-use cias_setup::management_files::aliases::COMMAND_ALIASES;
+use cias_master::management_files::aliases::COMMAND_ALIASES;
 
 /// Runs the program through a link called `name`, with `dir` as its root.
 fn run(dir: &Path, name: &str, words: &[&str]) -> Output {

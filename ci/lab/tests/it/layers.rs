@@ -1,8 +1,12 @@
 //! The rules of docs/dev/architecture.md that the compiler cannot enforce.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use cias_host::testing::sources::{SourceFile, product_sources, sources_below};
+
+/// The crates of a chain are compiled one after the other.
+const MAX_CHAIN_LENGTH: usize = 10;
 
 /// The modules of a crate from top to bottom, as its `lib.rs` lists them.
 fn layers(lib: &SourceFile) -> Vec<&str> {
@@ -70,6 +74,49 @@ fn each_layer_uses_only_those_below_it() {
         violations.is_empty(),
         "found imports from a higher layer: {violations:#?}"
     );
+}
+
+/// The directories in `firstboot/crates` of the crates that the one in `directory` is built from.
+fn crates_used_by(directory: &Path) -> Vec<String> {
+    let manifest = std::fs::read_to_string(directory.join("Cargo.toml")).unwrap();
+    let manifest: toml_edit::DocumentMut = manifest.parse().unwrap();
+    let dependencies = manifest["dependencies"].as_table().unwrap();
+    dependencies
+        .iter()
+        .filter_map(|(name, _)| name.strip_prefix("cias-"))
+        .map(str::to_owned)
+        .collect()
+}
+
+#[test]
+fn the_crates_are_in_the_order_of_the_documented_tree_and_no_chain_is_too_long() {
+    let repository = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+    let page = std::fs::read_to_string(repository.join("docs/dev/architecture.md")).unwrap();
+    let (_, tree) = page.split_once("\nfirstboot/crates/ ").unwrap();
+    let (tree, _) = tree.split_once("\n\n").unwrap();
+    let crates = tree
+        .lines()
+        .filter_map(|line| line.strip_prefix("  ")?.split_once('/'))
+        .filter(|(name, _)| !name.starts_with(' '))
+        .map(|(name, _)| (name, format!("firstboot/crates/{name}")));
+    let programs = ["builder", "firstboot"].map(|name| (name, name.to_owned()));
+
+    // The longest chain that begins at each crate.
+    let mut chains: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    for (name, directory) in crates.rev().chain(programs) {
+        let mut longest: &[&str] = &[];
+        for used in crates_used_by(&repository.join(directory)) {
+            let Some(chain) = chains.get(used.as_str()) else {
+                panic!("{name} uses {used}, which the tree does not list under it");
+            };
+            if chain.len() > longest.len() {
+                longest = chain;
+            }
+        }
+        let chain = [&[name], longest].concat();
+        assert!(chain.len() <= MAX_CHAIN_LENGTH, "too long: {chain:?}");
+        chains.insert(name, chain);
+    }
 }
 
 #[test]

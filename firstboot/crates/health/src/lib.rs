@@ -20,7 +20,6 @@ mod monitor;
 pub mod power_cut;
 pub mod probes;
 pub mod status;
-pub mod support;
 mod tracker;
 
 #[cfg(any(test, feature = "testing"))]

@@ -12,6 +12,7 @@ pub mod firewall_rules;
 mod founder_address;
 pub mod keepalived;
 pub mod keepalived_repair;
+pub mod management_files;
 pub mod role;
 pub mod services;
 pub mod step_down;

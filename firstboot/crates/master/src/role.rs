@@ -23,13 +23,13 @@ use cias_platform::cluster::members::Members;
 use cias_platform::pmxcfs;
 use cias_site::{NodeIdentity, Site, installed};
 use cias_state::role::{MasterRole, is_voting};
-use nix::sys::stat::{Mode, umask};
 use cias_state::{journal, runtime};
+use nix::sys::stat::{Mode, umask};
 
 use crate::keepalived::conf::SCRIPT_PROGRAM;
+use crate::step_down::read_stop_reason;
 use crate::verdict::{self, MasterVerdict, UptimeInstant, VALID_FOR_SECONDS};
 use crate::without_error_label;
-use crate::step_down::read_stop_reason;
 
 /// How long `cias check-master` waits for a check of its own: less than the interval of
 /// keepalived's health script, because keepalived may run it.

@@ -2,12 +2,12 @@
 //! keepalived, the enrolment service, the founder's address and the metadata server. Clients must
 //! reach only the other founder.
 
-use cias_host::system::System;
 use anyhow::Result;
+use cias_host::system::System;
 use cias_machine::facts::ServerFacts;
 use cias_site::NicRules;
-use cias_state::agent::{AgentStateFile, AGENT_STATE_FILE};
 use cias_state::agent;
+use cias_state::agent::{AGENT_STATE_FILE, AgentStateFile};
 
 use crate::action_outcome::ActionOutcome;
 use crate::services::{self, StopReason};

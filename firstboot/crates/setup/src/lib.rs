@@ -6,9 +6,7 @@
 
 pub mod adopt;
 pub mod bond;
-pub mod hooks;
 pub mod identity;
-pub mod management_files;
 pub mod merge;
 pub mod network;
 mod new_defaults;

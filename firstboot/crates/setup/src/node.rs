@@ -1,6 +1,7 @@
 //! What `cias run` and `cias plan` share: the stages of a node, and the plan of the first one.
 
 use anyhow::Result;
+use cias_cluster::bond::nic_record::NicRecord;
 use cias_election::founder::rank::FounderProgress;
 use cias_host::files;
 use cias_host::system::System;
@@ -11,7 +12,6 @@ use cias_site::Site;
 use cias_state::agent::{self, AgentState, AgentStateFile};
 use cias_state::{engine, journal};
 use clap::ValueEnum;
-use cias_cluster::bond::nic_record::NicRecord;
 
 use crate::identity::{self, BootstrapState, ExistingFiles, IdentityPlan};
 use crate::{adopt, bond, rejoin};

@@ -24,7 +24,7 @@ use cias_state::{pause, port_delay, role, runtime};
 use cias_storage::moosefs;
 use serde::{Deserialize, Serialize};
 
-use crate::{adopt, hooks};
+use crate::adopt;
 
 /// How long a boot waits for a Master once it hears another node. After a site-wide power cut there
 /// is none.
@@ -207,7 +207,7 @@ pub(crate) fn mark_for_merge(root: &Sysroot) -> Result<()> {
 
 /// Removes the records that a removed node keeps, because it returns to the same cluster.
 fn forget_own_cluster(root: &Sysroot) -> Result<()> {
-    hooks::forget_cluster_runs(root)?;
+    cias_hooks::forget_cluster_runs(root)?;
     delete_state_files(root, InRemoval::DeletedInMerge)
 }
 

@@ -4,6 +4,7 @@ use std::cell::OnceCell;
 use std::time::Duration;
 
 use anyhow::Result;
+use cias_cluster::bond::nic_record::NicRecord;
 use cias_host::interrupt::Interrupt;
 use cias_host::logging;
 use cias_host::outcome::ErrorClass;
@@ -11,14 +12,13 @@ use cias_host::runner::Command;
 use cias_host::system::{Sysroot, System};
 use cias_machine::facts::ServerFacts;
 use cias_master::action_outcome::ActionOutcome;
+use cias_master::step_down::{read_stop_reason, withdraw};
 use cias_notify::Event;
 use cias_site::{NicRules, NodeIdentity, Site, installed};
 use cias_state::agent::{self, StopReason};
 use cias_state::journal::{self, Journal, JournalState, WorkProgress};
 use cias_state::{engine, pause};
 use cias_storage::disks::barriers;
-use cias_cluster::bond::nic_record::NicRecord;
-use cias_master::step_down::{read_stop_reason, withdraw};
 
 use crate::identity::hardware::{self, HardwareMatch, ServerIds};
 use crate::identity::{self, IdentityPlan};

@@ -4,14 +4,10 @@ use std::collections::BTreeMap;
 
 use cias_host::testing::{JsonFormat, json_format};
 
-use crate::hooks::journal::{HookJournal, HookRun};
 use crate::provision::declared::api_users::AppliedApiUser;
 use crate::provision::declared::storages::AppliedStorage;
 
 pub const JSON_FORMATS: &[JsonFormat] = &[
-    json_format::<HookJournal>("/var/lib/cias/hooks.json"),
-    json_format::<BTreeMap<String, HookRun>>("/priv/cias/hooks.json"),
-    json_format::<BTreeMap<String, HookRun>>("/nodes/*/cias-hooks.json"),
     json_format::<BTreeMap<String, AppliedApiUser>>("/priv/cias/api-users.json"),
     json_format::<BTreeMap<String, AppliedStorage>>("/priv/cias/declared-storages.json"),
 ];

@@ -10,9 +10,9 @@ use cias_election::founder::frame::IdentityOffer;
 use cias_election::founder::rank::FounderProgress;
 use cias_host::files;
 use cias_host::outcome::ErrorClass;
-use serde::{Deserialize, Serialize};
-use cias_site::HardwareId;
 use cias_host::system::Sysroot;
+use cias_site::HardwareId;
+use serde::{Deserialize, Serialize};
 
 /// Only root may read this file.
 pub const AGENT_STATE_FILE: &str = "/var/lib/cias/agent.json";

@@ -19,6 +19,9 @@ pub const WAITING_FOR_FILE: &str = "/run/cias/waits-for";
 /// valid.
 pub const IDENTITY_CONFIRMED_MARKER: &str = "/run/cias/place-confirmed";
 
+/// Exists while the agent cannot load the firewall rules for guests, and says why.
+pub const GUEST_FILTER_FAILURE: &str = "/run/cias/guest-filter-failure";
+
 /// How [`RuntimeStatus::run_outcome`] begins after a successful run.
 pub const RUN_SUCCESS_PREFIX: &str = "this node is ";
 

@@ -1,7 +1,7 @@
 //! The LAN's bond in the running kernel.
 
-pub mod nic_record;
 mod bridge_listener;
+pub mod nic_record;
 pub mod probe;
 pub mod speeds;
 

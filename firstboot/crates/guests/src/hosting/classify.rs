@@ -15,8 +15,8 @@ use cias_platform::guests::ha;
 
 use crate::failover_context::{FailoverContext, lock};
 use crate::local::processes;
-use crate::{gateway, inventory};
 use crate::takeover::{fencing_class, opt_out, site_maintenance};
+use crate::{gateway, inventory};
 
 /// How often the configurations are read while no guest starts or stops.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(10);

@@ -9,9 +9,9 @@ pub mod taken_from;
 use std::time::Duration;
 
 use cias_election::master::fencing_policy::FencingClass;
+use cias_election::master::guest_lease::GUEST_LEASE;
 use cias_platform::guests::config::{DiskSharing, GuestConfig};
 use cias_site::Site;
-use cias_election::master::guest_lease::GUEST_LEASE;
 
 use self::absence::{LocalGuestState, LostNode};
 
@@ -152,7 +152,11 @@ pub fn decide(
 /// `None` if local guests are never restored automatically.
 ///
 /// [`local_grace`]: cias_election::master::fencing_policy::local_grace
-pub fn fencing_class(guest: &GuestConfig, is_gateway: bool, local_grace: Option<Duration>) -> FencingClass {
+pub fn fencing_class(
+    guest: &GuestConfig,
+    is_gateway: bool,
+    local_grace: Option<Duration>,
+) -> FencingClass {
     if guest.is_bound_to_node || guest.has_unfenceable_disk() {
         return FencingClass::Pinned;
     }
@@ -263,10 +267,7 @@ mod tests {
         let config = read(LOCAL);
         let frozen = lost_node(FencingClass::Movable, LocalGuestState::Frozen);
 
-        assert_eq!(
-            fencing_class(&config, true, DELAY),
-            FencingClass::Movable
-        );
+        assert_eq!(fencing_class(&config, true, DELAY), FencingClass::Movable);
         assert_eq!(
             decision(&with_gateway, &frozen, &config),
             TakeoverDecision::Take

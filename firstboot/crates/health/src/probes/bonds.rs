@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use anyhow::Result;
 use cias_cluster::bond;
+use cias_cluster::bond::nic_record::PREFER_FASTEST_MARKER;
 use cias_cluster::bond::speeds::uneven_bonds;
 use cias_host::system::System;
 use cias_platform::json_file::{JsonFile, Lenient};
 use cias_status_page::problem::{FindingKind, Problem};
-use cias_cluster::bond::nic_record::PREFER_FASTEST_MARKER;
 
 use super::{Outcome, ProbedNode, warning};
 

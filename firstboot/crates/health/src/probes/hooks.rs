@@ -2,8 +2,8 @@
 //! of the cluster.
 
 use anyhow::Result;
+use cias_hooks::HookState;
 use cias_host::system::System;
-use cias_setup::hooks::{self, HookState};
 use cias_site::hooks::HookScope;
 use cias_status_page::problem::{FindingKind, Problem};
 
@@ -14,13 +14,13 @@ pub(super) fn check(system: &System, node: &ProbedNode) -> Result<Outcome> {
         return Ok(None);
     }
     let mut findings = Vec::new();
-    for status in hooks::statuses(&system.root, &node.site)? {
+    for status in cias_hooks::statuses(&system.root, &node.site)? {
         let is_reported_here = match status.once_per {
             HookScope::Node => status.node.as_ref() == Some(&node.identity.name),
             HookScope::Cluster => node.is_master,
         };
         if is_reported_here && matches!(status.state, HookState::Failed | HookState::Interrupted) {
-            let log = hooks::log_file(&status.hook);
+            let log = cias_hooks::log_file(&status.hook);
             let message = format!(
                 "{}; read {log} there before you repeat it",
                 status.describe()

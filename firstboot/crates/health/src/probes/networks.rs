@@ -10,9 +10,9 @@ use cias_host::parallel::parallel_map;
 use cias_host::runner::Command;
 use cias_host::system::System;
 use cias_platform::cluster::members::Members;
-use cias_setup::network::GUEST_FILTER_FAILURE;
 use cias_site::Network;
 use cias_site::networks::{DEFAULT_MTU, ExtraNetwork, Traffic};
+use cias_state::runtime::GUEST_FILTER_FAILURE;
 use cias_status_page::promises::Problem;
 
 use super::{Outcome, ProbedNode, warning};

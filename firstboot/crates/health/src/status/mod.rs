@@ -17,14 +17,16 @@ use std::net::Ipv4Addr;
 use std::os::unix::fs::MetadataExt;
 
 use anyhow::Result;
+use cias_cluster::bond::nic_record;
 use cias_cluster::nodes::{self, NodeRow};
 use cias_guests::takeover::site_maintenance;
 use cias_host::system::Sysroot;
+use cias_master::management_files::wan::{self, WanUrl};
 use cias_master::{transitions, verdict};
-use cias_setup::management_files::wan::{self, WanUrl};
 use cias_site::installed;
 use cias_state::agent::stop_remedy;
 use cias_state::journal::{self, JournalState, StageRecord, WorkProgress};
+use cias_state::runtime;
 use cias_state::slow_step::SlowStep;
 use cias_state::update::UpdateRecord;
 use cias_state::waits::WaitRecord;
@@ -32,8 +34,6 @@ use cias_status_page::problem::FindingKind;
 use cias_status_page::promises::ProbeResult;
 use cias_storage::moosefs::diskless::{DISKLESS_WARNING, is_diskless};
 use serde::Serialize;
-use cias_cluster::bond::nic_record;
-use cias_state::runtime;
 
 use self::votes::ElectionStatus;
 

@@ -4,7 +4,7 @@ use std::net::Ipv4Addr;
 
 use cias_cluster::nodes::NodeRow;
 use cias_host::system::Sysroot;
-use cias_setup::management_files::{self, network};
+use cias_master::management_files::{self, network};
 use cias_site::{Site, web_console_url};
 
 /// The URLs of the nodes that are online, followed by those in `cias-network.conf`.

@@ -9,6 +9,7 @@ use cias_cluster::peers::{self, ClusterPeer, NodeSshKeys};
 use cias_cluster::remote::OlderRelease;
 use cias_cluster::voting::view::{FailoverReport, FencingCertainty};
 use cias_election::founder::ledger::{LedgerEntry, LedgerState};
+use cias_failover::dead;
 use cias_guests::Plan;
 use cias_host::system::Sysroot;
 use cias_platform::cluster::liveness;
@@ -16,7 +17,6 @@ use cias_platform::cluster::members::Members;
 use cias_platform::guests::config;
 use cias_state::{pause, unfinished};
 use cias_storage::ceph::removal::NodeRemoval;
-use cias_failover::dead;
 
 use super::forget::{self, ledger_entry, wait_until_offline};
 use super::stranded;

@@ -1,7 +1,7 @@
 //! Decides from the results of probing which NICs belong in the LAN's bond. No I/O.
 
-use cias_cluster::bond::probe::Reception;
 use cias_cluster::bond::nic_record::NicState;
+use cias_cluster::bond::probe::Reception;
 
 /// What is known about a NIC that is in the bond, or may join it.
 #[derive(Clone, Debug)]

@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 
 use anyhow::Result;
 use cias_cluster::address_conflict;
+use cias_cluster::bond::nic_record::NicRecord;
 use cias_host::outcome::ErrorClass;
 use cias_host::system::System;
 use cias_host::{files, logging};
@@ -16,7 +17,6 @@ use cias_machine::facts::disks::{DiskSource, system_disk};
 use cias_platform::network;
 use cias_site::{HardwareId, Site, installed};
 use cias_state::journal::{self, Journal, JournalState, MAC_PREFIX, SERIAL_PREFIX, WorkProgress};
-use cias_cluster::bond::nic_record::NicRecord;
 
 use super::interfaces::{self, INTERFACES_FILE};
 use super::nic_names;

@@ -12,6 +12,8 @@ use cias_cluster::last_cluster::MEMBER_OF_FILE;
 use cias_cluster::ledger_store;
 use cias_host::mounts;
 use cias_host::system::Sysroot;
+use cias_master::management_files::guests::GUEST_LIST_HEADER;
+use cias_master::management_files::network::NETWORK_CONF_HEADER;
 use cias_platform::ceph::CEPH_CONF;
 use cias_platform::cluster::conf;
 use cias_platform::guests::list::GuestList;
@@ -27,8 +29,6 @@ use cias_storage::recovery::hold::RECOVERING_MARKER;
 
 use super::own_settings::ensure_no_own_settings;
 use crate::adopt::rename::SETUP_STAGE;
-use crate::management_files::guests::GUEST_LIST_HEADER;
-use crate::management_files::network::NETWORK_CONF_HEADER;
 
 /// With this file an administrator lets the founder set its guests and data aside.
 const GIVE_WAY_MARKER: &str = "/run/cias/give-way";

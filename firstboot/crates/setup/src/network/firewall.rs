@@ -10,12 +10,12 @@ use anyhow::{Result, ensure};
 use cias_cluster::peers;
 use cias_host::interfaces::BRIDGE;
 use cias_host::system::System;
+use cias_master::management_files::wan;
 use cias_platform::iptables;
 use cias_site::Site;
 use cias_storage::moosefs::daemon::MfsDaemon;
 
 use super::admitted_nodes;
-use crate::management_files::wan;
 
 const ACCESS_CHAIN: &str = "cias-access";
 

@@ -25,9 +25,6 @@ pub(super) const KNOWN_NODE_GUESTS: &str = "/var/lib/cias/node-guests.json";
 /// The script that was loaded last, and what the kernel has made of it.
 const LOADED_RULES_FILE: &str = "/run/cias/guest-filter";
 
-/// Exists while the agent cannot load the rules, and says why.
-pub const GUEST_FILTER_FAILURE: &str = "/run/cias/guest-filter-failure";
-
 pub(super) const ACTION: &str = "keep guests from using the nodes' addresses";
 
 /// What the rules depend on, beside the site file.

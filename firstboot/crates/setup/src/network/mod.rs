@@ -27,9 +27,10 @@ use cias_host::{files, logging};
 use cias_master::default_route;
 use cias_site::{Site, installed};
 use cias_state::runtime;
+use cias_state::runtime::GUEST_FILTER_FAILURE;
 use cias_state::step::{Step, StepFinding};
 
-pub use self::guest_filter::{GUEST_FILTER_FAILURE, GuestFilterFacts, find_node_guests};
+pub use self::guest_filter::{GuestFilterFacts, find_node_guests};
 
 /// How often the agent checks the settings.
 pub const CHECK_INTERVAL: Duration = Duration::from_secs(30);

@@ -8,7 +8,7 @@ use cias_cluster::peers::{self, PEERS_FILE};
 use cias_gateway::numbers::ADMIN_PAGE_PORT;
 use cias_host::files;
 use cias_host::system::Sysroot;
-use cias_setup::management_files::{LOCAL_INVENTORY_DIR, network, wan};
+use cias_master::management_files::{LOCAL_INVENTORY_DIR, network, wan};
 use cias_site::gateway::GatewayKind;
 use cias_site::{Network, Site, installed, web_console_url};
 use cias_state::events::EVENT_SPOOL_DIR;

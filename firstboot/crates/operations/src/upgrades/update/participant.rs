@@ -11,7 +11,6 @@ use cias_host::wait::Wait;
 use cias_platform::apt::{self, PackageChange};
 use cias_platform::cluster::{conf, qdevice};
 use cias_platform::reboot;
-use cias_setup::hooks;
 use cias_state::engine;
 use cias_state::update::UpdateRecord;
 use cias_status_page::promises::Problem;
@@ -103,7 +102,10 @@ fn replace_mount(local_node: &LocalNode) -> Result<()> {
 }
 
 fn lock_in_maintenance(local_node: &LocalNode) -> Result<[Flock<File>; 2]> {
-    let locks = [local_node.lock_operations()?, hooks::lock(local_node.root)?];
+    let locks = [
+        local_node.lock_operations()?,
+        cias_hooks::lock(local_node.root)?,
+    ];
     let name = &local_node.identity.name;
     if !local_node
         .root

@@ -6,10 +6,10 @@ use std::time::Duration;
 use cias_cluster::voting::view::ElectorView;
 use cias_election::master::fencing_policy::{self, FencingClass, FencingPolicy};
 use cias_guests::moves::GuestOwnership;
+use cias_guests::takeover::fencing_class;
 use cias_guests::takeover::ownership_check::{
     self, OwnershipAction, OwnershipReply, PresentGuests,
 };
-use cias_guests::takeover::fencing_class;
 
 use super::{ClusterSimulation, config, is_local};
 use crate::elector::simulate::group::{ServerSet, machine_id, server_index, server_name};

@@ -27,7 +27,7 @@ const EXPORT_CRON: CronEntry = CronEntry {
     command: "export-vms",
 };
 
-pub(crate) struct MaintainInventory {
+pub struct MaintainInventory {
     site: Site,
     role: MasterRole,
     /// The files list the guests, so they may be outdated as soon as they are written or copied.
@@ -36,7 +36,7 @@ pub(crate) struct MaintainInventory {
 }
 
 impl MaintainInventory {
-    pub(crate) fn new(site: &Site, role: MasterRole) -> Self {
+    pub fn new(site: &Site, role: MasterRole) -> Self {
         Self {
             site: site.clone(),
             role,

@@ -8,9 +8,9 @@
 pub mod aliases;
 pub(crate) mod copy;
 pub mod export;
-pub(crate) mod guests;
+pub mod guests;
 pub mod network;
-pub(crate) mod step;
+pub mod step;
 #[cfg(test)]
 mod tests;
 pub mod wan;

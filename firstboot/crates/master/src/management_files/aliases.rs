@@ -7,7 +7,8 @@ use anyhow::Result;
 use cias_host::files;
 use cias_host::system::Sysroot;
 use cias_machine::packages::SETUP_SCRIPT_NAME;
-use cias_master::keepalived::conf;
+
+use crate::keepalived::conf;
 
 /// This program on a node.
 const PROGRAM: &str = "/usr/sbin/cias-firstboot";

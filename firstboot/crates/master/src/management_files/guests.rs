@@ -13,7 +13,7 @@ use cias_site::escape_invisible;
 pub(crate) const GUEST_LIST_NAME: &str = "pve_master_vmid.conf";
 
 /// The first line, and the only one if there are no guests.
-pub(crate) const GUEST_LIST_HEADER: &str =
+pub const GUEST_LIST_HEADER: &str =
     "# The guests of the cluster, written by `cias export-vms`: VMID NODE TYPE NAME\n";
 
 /// The text that the file should have now.

@@ -27,12 +27,12 @@ pub fn log_file(hook: &str) -> String {
     format!("{HOOK_LOG_DIR}/{hook}.log")
 }
 
-pub(super) fn time_limit(hook: &Hook) -> Duration {
+pub(crate) fn time_limit(hook: &Hook) -> Duration {
     Duration::from_mins(hook.minutes.into())
 }
 
 /// Runs the script with these `facts` in its environment.
-pub(super) fn run(system: &System, hook: &Hook, facts: &[(&str, String)]) -> HookResult {
+pub(crate) fn run(system: &System, hook: &Hook, facts: &[(&str, String)]) -> HookResult {
     if let Err(error) = launch(system, hook, facts) {
         return match ErrorClass::of(&error) {
             ErrorClass::Interrupted => HookResult::Interrupted,

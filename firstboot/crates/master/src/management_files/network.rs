@@ -10,7 +10,7 @@ use cias_site::{Site, web_console_url};
 /// The file's name in the management directories.
 pub const NETWORK_CONF_NAME: &str = "cias-network.conf";
 
-pub(crate) const NETWORK_CONF_HEADER: &str = "# The cluster's addresses. cias maintains its own keys and keeps yours. \
+pub const NETWORK_CONF_HEADER: &str = "# The cluster's addresses. cias maintains its own keys and keeps yours. \
                     Add a PAGE_NAME key for each management page of your own.";
 
 /// The prefix of the keys of management pages.

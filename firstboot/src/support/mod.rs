@@ -1,5 +1,4 @@
-//! Finding out what is wrong: [`doctor`], and `cias support`, which writes a bundle of logs and
-//! facts without any secret.
+//! `cias support`: writes a bundle of logs and facts without any secret.
 
 mod bundle;
 mod excerpt;
@@ -11,6 +10,7 @@ use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Result};
+use cias_health::status::NodeStatus;
 use cias_host::outcome::ErrorClass;
 use cias_host::runner::{Command, Runner};
 use cias_host::system::{Sysroot, System};
@@ -27,7 +27,6 @@ use serde::Serialize;
 
 use self::bundle::BundleWriter;
 use self::system_log::SystemLogFilter;
-use crate::status::NodeStatus;
 
 pub(crate) use bundle::ManifestEntry;
 

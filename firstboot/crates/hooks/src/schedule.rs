@@ -6,19 +6,19 @@ use serde::Serialize;
 use super::journal::{HookResult, HookRun, HookRuns};
 
 /// How far the whole cluster is with its hooks.
-pub(super) struct HookProgress<'a> {
-    pub(super) hooks: &'a [Hook],
-    pub(super) cluster_runs: HookRuns,
-    pub(super) nodes: Vec<NodeProgress>,
+pub(crate) struct HookProgress<'a> {
+    pub(crate) hooks: &'a [Hook],
+    pub(crate) cluster_runs: HookRuns,
+    pub(crate) nodes: Vec<NodeProgress>,
     /// In Unix time.
-    pub(super) now: u64,
+    pub(crate) now: u64,
 }
 
-pub(super) struct NodeProgress {
-    pub(super) name: String,
-    pub(super) is_online: bool,
+pub(crate) struct NodeProgress {
+    pub(crate) name: String,
+    pub(crate) is_online: bool,
     /// `None` until the node's setup is done.
-    pub(super) runs: Option<HookRuns>,
+    pub(crate) runs: Option<HookRuns>,
 }
 
 /// The state of a hook on one node, or in the cluster.
@@ -67,7 +67,7 @@ impl HookStatus {
 
 impl<'a> HookProgress<'a> {
     /// The first hook that the node `me` should begin now.
-    pub(super) fn next_due(&self, me: &str, is_master: bool) -> Option<&'a Hook> {
+    pub(crate) fn next_due(&self, me: &str, is_master: bool) -> Option<&'a Hook> {
         let node = Some(self.nodes.iter().find(|node| node.name == me)?);
         self.hooks.iter().find(|hook| {
             (is_master || hook.once_per == HookScope::Node)
@@ -76,7 +76,7 @@ impl<'a> HookProgress<'a> {
         })
     }
 
-    pub(super) fn statuses(&self) -> Vec<HookStatus> {
+    pub(crate) fn statuses(&self) -> Vec<HookStatus> {
         let mut all = Vec::new();
         for hook in self.hooks {
             match hook.once_per {

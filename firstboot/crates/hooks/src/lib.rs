@@ -3,10 +3,16 @@
 //!
 //! A run is recorded before its script starts, and only an administrator begins a second one: a
 //! script need not be idempotent.
+#![cfg_attr(
+    test,
+    allow(clippy::disallowed_methods, reason = "tests set up their own files")
+)]
 
-pub(crate) mod journal;
+mod journal;
 pub mod schedule;
 mod script;
+#[cfg(any(test, feature = "testing"))]
+pub mod testing;
 
 use std::fs::File;
 use std::time::Duration;
@@ -30,7 +36,7 @@ use nix::fcntl::Flock;
 use self::journal::{HOOK_JOURNAL_FILE, HookJournal, HookResult, HookRun};
 use self::schedule::{HookProgress, NodeProgress};
 
-pub(crate) use self::journal::forget_cluster_runs;
+pub use self::journal::forget_cluster_runs;
 pub use self::schedule::{HookState, HookStatus};
 pub use self::script::log_file;
 

@@ -11,7 +11,7 @@ use cias_platform::pmxcfs;
 use cias_site::hooks::HookScope;
 use serde::{Deserialize, Serialize};
 
-pub(super) static HOOK_JOURNAL_FILE: JsonFile<HookJournal, Strict> =
+pub(crate) static HOOK_JOURNAL_FILE: JsonFile<HookJournal, Strict> =
     JsonFile::local("/var/lib/cias/hooks.json", 0o600);
 
 static CLUSTER_RUNS_FILE: JsonFile<HookRuns, Strict> =
@@ -22,23 +22,23 @@ fn node_runs_file(node: &str) -> JsonFile<HookRuns, Strict> {
 }
 
 /// The last run of each hook, by the hook's name.
-pub(super) type HookRuns = BTreeMap<String, HookRun>;
+pub(crate) type HookRuns = BTreeMap<String, HookRun>;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct HookRun {
-    pub(super) node: String,
+    pub(crate) node: String,
     /// 1 for the first run.
-    pub(super) attempt: u32,
+    pub(crate) attempt: u32,
     /// In Unix time.
-    pub(super) started_at: u64,
+    pub(crate) started_at: u64,
     /// If the run has no result by then, its node has died.
-    pub(super) deadline: u64,
-    pub(super) result: Option<HookResult>,
+    pub(crate) deadline: u64,
+    pub(crate) result: Option<HookResult>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(super) enum HookResult {
+pub(crate) enum HookResult {
     Done,
     /// With the reason.
     Failed(String),
@@ -48,7 +48,7 @@ pub(super) enum HookResult {
 
 impl HookRun {
     /// `None` while the script may still be running.
-    pub(super) fn result_at(&self, now: u64) -> Option<HookResult> {
+    pub(crate) fn result_at(&self, now: u64) -> Option<HookResult> {
         let overdue = (now > self.deadline).then_some(HookResult::Interrupted);
         self.result.clone().or(overdue)
     }
@@ -63,12 +63,12 @@ impl HookRun {
 /// The runs on this node.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct HookJournal {
-    pub(super) node: HookRuns,
+    pub(crate) node: HookRuns,
     cluster: HookRuns,
 }
 
 impl HookJournal {
-    pub(super) fn record(
+    pub(crate) fn record(
         &mut self,
         root: &Sysroot,
         scope: HookScope,
@@ -83,13 +83,13 @@ impl HookJournal {
         HOOK_JOURNAL_FILE.write(root, self)
     }
 
-    pub(super) fn has_open_run(&self) -> bool {
+    pub(crate) fn has_open_run(&self) -> bool {
         let mut runs = self.node.values().chain(self.cluster.values());
         runs.any(|run| run.result.is_none())
     }
 
     /// Marks the runs without a result as interrupted. The caller knows that none is under way.
-    pub(super) fn close_open_runs(&mut self, root: &Sysroot) -> Result<()> {
+    pub(crate) fn close_open_runs(&mut self, root: &Sysroot) -> Result<()> {
         if !self.has_open_run() {
             return Ok(());
         }
@@ -99,12 +99,12 @@ impl HookJournal {
         HOOK_JOURNAL_FILE.write(root, self)
     }
 
-    pub(super) fn is_published(&self, root: &Sysroot, me: &str) -> Result<bool> {
+    pub(crate) fn is_published(&self, root: &Sysroot, me: &str) -> Result<bool> {
         Ok(self.are_node_runs_published(root, me) && !self.merge_into(&mut cluster_runs(root)?))
     }
 
     /// Tells the other nodes about the runs on this one, `me`.
-    pub(super) fn publish(&self, root: &Sysroot, me: &str) -> Result<()> {
+    pub(crate) fn publish(&self, root: &Sysroot, me: &str) -> Result<()> {
         if !self.are_node_runs_published(root, me) {
             node_runs_file(me).write(root, &self.node)?;
         }
@@ -139,23 +139,23 @@ impl HookJournal {
 }
 
 /// Forgets the runs of the cluster's hooks, which must not count as done in another cluster.
-pub(crate) fn forget_cluster_runs(root: &Sysroot) -> Result<()> {
+pub fn forget_cluster_runs(root: &Sysroot) -> Result<()> {
     let mut journal = HOOK_JOURNAL_FILE.read_or_default(root)?;
     journal.cluster.clear();
     HOOK_JOURNAL_FILE.write(root, &journal)
 }
 
 /// What `node` has published; `None` until its setup is done.
-pub(super) fn node_runs(root: &Sysroot, node: &str) -> Result<Option<HookRuns>> {
+pub(crate) fn node_runs(root: &Sysroot, node: &str) -> Result<Option<HookRuns>> {
     read_shared(root, &node_runs_file(node))
 }
 
-pub(super) fn cluster_runs(root: &Sysroot) -> Result<HookRuns> {
+pub(crate) fn cluster_runs(root: &Sysroot) -> Result<HookRuns> {
     Ok(read_shared(root, &CLUSTER_RUNS_FILE)?.unwrap_or_default())
 }
 
 /// Changes the cluster's runs under a cluster-wide lock, so that two nodes cannot both begin one.
-pub(super) fn edit_cluster_runs(
+pub(crate) fn edit_cluster_runs(
     root: &Sysroot,
     edit: impl FnOnce(&mut HookRuns) -> Result<()>,
 ) -> Result<()> {
