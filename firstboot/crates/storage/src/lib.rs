@@ -9,6 +9,7 @@ pub mod backup;
 pub mod ceph;
 pub mod definitions;
 pub mod disks;
+mod migrations;
 pub mod moosefs;
 pub mod recovery;
 #[cfg(any(test, feature = "testing"))]

@@ -17,11 +17,11 @@ use crate::backup::schedule::BackupStorages;
 const LOCAL_STORAGE: &str = "local";
 
 /// The storage for guests on `MooseFS`.
-const GUEST_STORAGE: &str = "a_mfs";
-const GUEST_STORAGE_DIR: &str = "/mnt/mfs/a";
+pub(crate) const GUEST_STORAGE: &str = "a_mfs";
+pub(crate) const GUEST_STORAGE_DIR: &str = "/mnt/mfs/a";
 
 /// The content types that every release has given to [`GUEST_STORAGE`].
-const GUEST_STORAGE_CONTENT: &str = "images,iso,vztmpl,backup";
+pub(crate) const GUEST_STORAGE_CONTENT: &str = "images,iso,vztmpl,backup";
 
 /// The storage for all backups of a cluster that has neither `MooseFS` nor `backup.storage`. `local`
 /// takes none on Proxmox VE 3.2.
@@ -58,11 +58,11 @@ type AppliedProperties = BTreeMap<String, String>;
 /// What the site wanted when its storages were last defined.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AppliedStorages {
-    storages: BTreeMap<String, AppliedProperties>,
+    pub(crate) storages: BTreeMap<String, AppliedProperties>,
     has_gateway: bool,
-    /// See [`plan_image_defaults`]. Releases up to 0.3.0 do not know this.
+    /// See [`crate::migrations::plan_image_defaults`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    has_image_defaults: bool,
+    pub(crate) has_image_defaults: bool,
     /// The `backup.retention` to which [`plan_limits`] has raised a storage, by its id.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     retention: BTreeMap<String, String>,
@@ -240,7 +240,7 @@ pub struct StoragePlan {
     /// What only a person can fix.
     pub warnings: Vec<String>,
     /// The record once the actions are done.
-    pub(super) applied: AppliedStorages,
+    pub(crate) applied: AppliedStorages,
 }
 
 /// Plans what has changed in the `wanted` storages since they were `applied`.
@@ -272,46 +272,6 @@ pub fn plan_storages(
         plan.applied.storages.insert(id, new);
     }
     plan
-}
-
-/// Gives the [`GUEST_STORAGE`] of an earlier release the thin images and the content types of a new
-/// one. This happens once, so that the administrator can take them away again.
-pub(super) fn plan_image_defaults(
-    api: &dyn StorageApi,
-    found: &BTreeMap<String, Storage>,
-    applied: &AppliedStorages,
-    plan: &mut StoragePlan,
-) {
-    let has_defaults = !api.thin_image_properties().is_empty() || !api.extra_content().is_empty();
-    if !has_defaults || !plan.applied.storages.contains_key(GUEST_STORAGE) {
-        return;
-    }
-
-    plan.applied.has_image_defaults = true;
-    if !applied.has_image_defaults
-        && let Some(storage) = found.get(GUEST_STORAGE)
-        && storage.directory() == Some(GUEST_STORAGE_DIR)
-    {
-        let missing = missing_image_defaults(api, storage);
-        if !missing.is_empty() {
-            plan.actions
-                .push(StorageAction::Set(GUEST_STORAGE.to_owned(), missing));
-        }
-    }
-}
-
-/// A property that the administrator has set stays, and so does content that they have restricted.
-fn missing_image_defaults(api: &dyn StorageApi, storage: &Storage) -> Properties {
-    let mut missing = api.thin_image_properties();
-    missing.retain(|(name, _)| !storage.properties.contains_key(*name));
-
-    let content = storage.properties.get("content");
-    let has_all = |types: &str| is_same_value(content, &merged_content(content, None, types));
-    let extra = api.extra_content().join(",");
-    if has_all(GUEST_STORAGE_CONTENT) && !has_all(&extra) {
-        missing.push(("content", merged_content(content, None, &extra)));
-    }
-    missing
 }
 
 /// Records who owns the limit of each storage for our backups. `target` is that of the guests' job.

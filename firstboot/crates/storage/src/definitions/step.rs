@@ -30,6 +30,7 @@ use crate::backup::schedule::{
 };
 use crate::backup::stop_mode::{all_jobs, enabled_jobs};
 use crate::disks::pool;
+use crate::migrations;
 use crate::moosefs::detect;
 use crate::moosefs::mount_point::MFS_MOUNT_POINT;
 
@@ -80,7 +81,7 @@ fn plan_storages(
     })?;
     let applied = record.applied.clone().with_gateway(has_gateway);
     let mut plan = config::plan_storages(&found, &applied, wanted);
-    config::plan_image_defaults(api, &found, &applied, &mut plan);
+    migrations::plan_image_defaults(api, &found, &applied, &mut plan);
     // `pvesm add` fails on a node that lacks the pool.
     let adds_pool = |action: &StorageAction| matches!(action, StorageAction::Add(it) if it.kind == zfs::STORAGE_TYPE);
     if plan.actions.iter().any(adds_pool) && !pool::is_imported(root)? {

@@ -14,9 +14,10 @@ use cias_machine::install::preinstall::clear;
 use cias_platform::Platform;
 use cias_site::DataFilesystem;
 
-use super::driver::{mount_type, record_types};
+use super::driver::mount_type;
 use super::errors::ErrorTask;
 use super::fstab::Fstab;
+use crate::migrations;
 
 /// How long one mkfs may take: a large, slow disk needs minutes even with few inodes.
 const MKFS_TIMEOUT: Duration = Duration::from_hours(1);
@@ -161,7 +162,7 @@ pub(crate) fn mount_disks(system: &System, plan: &[PlannedDisk]) -> Result<Batch
             outcome.record_failure(planned, &format!("mounted at {mount_point}"), error);
         }
     }
-    record_types(&system.root, &fstab)?;
+    migrations::record_ext4_drivers(&system.root, &fstab)?;
     Ok(outcome)
 }
 

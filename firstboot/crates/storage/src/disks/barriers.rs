@@ -17,8 +17,9 @@ use cias_platform::Platform;
 use cias_site::DataFilesystem;
 use cias_state::step::{Step, StepFinding};
 
+use super::data_mount_points;
 use super::fstab::{Fstab, FstabEntry};
-use super::{data_mount_points, driver};
+use crate::migrations;
 
 const FSTAB_FILE: &str = "/etc/fstab";
 const BARRIERS_ON: &str = "barrier=1";
@@ -54,7 +55,7 @@ impl MissingBarriers {
         points.extend(data_mount_points(root)?);
 
         let mut missing = Self {
-            wrong_driver: driver::outdated_in_fstab(root, &fstab)?,
+            wrong_driver: migrations::disks_with_ext3_driver(root, &fstab)?,
             ..Self::default()
         };
         for point in points {
@@ -141,7 +142,7 @@ fn turn_on(system: &System) -> Result<Vec<String>> {
             fstab.set_type(point, DataFilesystem::Ext4);
         }
         files::rewrite(&root.path(FSTAB_FILE), files::encode_lossless(fstab.text()))?;
-        driver::record_types(root, &fstab)?;
+        migrations::record_ext4_drivers(root, &fstab)?;
     }
     Ok(warnings)
 }

@@ -11,7 +11,7 @@ pub mod barriers;
 mod claims;
 pub mod driver;
 pub mod errors;
-mod fstab;
+pub(crate) mod fstab;
 pub(crate) mod list;
 pub(crate) mod osd_disks;
 pub(crate) mod ownership;

@@ -115,16 +115,3 @@ pub(super) fn hand_over(root: &Sysroot, point: &str) -> Result<()> {
     }
     DiskRecord::set_state(root, point, MountState::InUse)
 }
-
-/// Records the chunkserver's disks that only its configuration tells as data disks, such as those
-/// that an earlier release has taken. That file lacks a disk while it is missing.
-pub(crate) fn remember_configured_disks(root: &Sysroot) -> Result<()> {
-    for point in configured_disks(root) {
-        if data_name(&point).is_some() && !has_generated_name(&point) {
-            DiskRecord::update(root, |record| {
-                record.mounts.entry(point).or_insert(MountState::InUse);
-            })?;
-        }
-    }
-    Ok(())
-}

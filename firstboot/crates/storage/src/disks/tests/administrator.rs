@@ -153,7 +153,7 @@ fn a_file_system_that_an_earlier_release_took_is_still_expected_while_it_is_miss
          /etc/mfs/mfshdd.cfg = /data/big\n/var/lib/cias/\n",
     );
     let root = tree.root();
-    ownership::remember_configured_disks(&root).unwrap();
+    crate::migrations::remember_configured_disks(&root).unwrap();
     put(&root.path("/etc/mfs/mfshdd.cfg"), "");
     assert_eq!(data_mount_points(&root).unwrap(), ["/data/big"]);
 }

@@ -20,8 +20,8 @@ use super::super::parse::normalized_lines;
 use super::super::password::{self, MountPassword};
 use super::super::{auth, detect, open_mounts};
 use super::{MooseFsStep, StepContext};
-use crate::disks::ownership::remember_configured_disks;
 use crate::disks::record::{DiskRecord, MountState};
+use crate::migrations::remember_configured_disks;
 use crate::recovery::{chunks, hold};
 
 /// The mode of a file without a secret.
