@@ -26,8 +26,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// only start our daemons again.
 const SENDSIGS_OMIT_DIRECTORY: &str = "/run/sendsigs.omit.d";
 
-/// Releases before 0.3.0 refuse this option, and so are started by init. They need that: when their
-/// `cias upgrade` rolls back, it waits for a new process.
+/// The election daemon passes this when it executes another version of this program. Every release
+/// must accept it, or the Master would lose its lease.
 const IN_PLACE_OPTION: &str = "--in-place";
 
 /// An error says why this node cannot vote yet.

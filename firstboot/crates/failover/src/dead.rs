@@ -77,14 +77,7 @@ pub fn run(
             )));
         }
 
-        // Releases up to 0.2.0 read neither batches of votes nor plans.
-        let is_older = view
-            .leader()
-            .is_some_and(|(_, status)| !status.reads_batches);
-        if is_older {
-            log::warn!("the Master has an older version, and chooses the nodes by itself");
-        }
-        declare_dead(&site, master, name, (!is_older).then_some(&plan))?;
+        declare_dead(&site, master, name, &plan)?;
         Ok(format!(
             "the Master takes the guests of {name} within a minute; a mail and its {MASTER_LOG} show where they run"
         ))
@@ -175,7 +168,7 @@ fn refused(why: &str) -> anyhow::Error {
 
 /// Declares to the Master that the node `name` is off. The Master refuses if it has signs of life.
 /// Otherwise it makes those moves of the `shown` plan that start a guest.
-pub fn declare_dead(site: &Site, master: Ipv4Addr, name: &str, shown: Option<&Plan>) -> Result<()> {
+pub fn declare_dead(site: &Site, master: Ipv4Addr, name: &str, shown: &Plan) -> Result<()> {
     let reply = rpc::Client::connect(master, &site.secrets.key, &|_| true)?
         .declare_dead(name, shown)
         .context("the Master may not have the declaration: repeat the command")?;

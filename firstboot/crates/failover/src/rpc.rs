@@ -28,7 +28,6 @@ enum Request {
     Manual(bool),
     TakeRole,
     Guests(MachineId),
-    Dead(String),
     /// Followed by a stream with the plan that the administrator has confirmed.
     DeadWithPlan(String),
     Restore(String),
@@ -53,7 +52,7 @@ pub(crate) trait Handler {
     fn guest_ownership(&self, node: MachineId) -> Result<OwnershipReply>;
 
     /// On the Master: counts the node `name` as powered off.
-    fn declare_dead(&self, name: &str, shown: Option<Plan>) -> Result<()>;
+    fn declare_dead(&self, name: &str, shown: Plan) -> Result<()>;
 
     /// On the Master: restores the guests that have a local disk on the node `name`, if that is
     /// due.
@@ -74,13 +73,12 @@ pub(crate) fn serve(handler: &impl Handler, channel: &mut RpcChannel) -> Result<
         Request::Manual(is_manual) => reply(channel, handler.set_manual_priority(is_manual)),
         Request::TakeRole => reply(channel, handler.take_role()),
         Request::Guests(node) => reply(channel, handler.guest_ownership(node)),
-        Request::Dead(name) => reply(channel, handler.declare_dead(&name, None)),
         Request::DeadWithPlan(name) => {
             let mut json = Vec::new();
             channel.receive_stream(&mut json)?;
             reply(
                 channel,
-                handler.declare_dead(&name, Some(serde_json::from_slice(&json)?)),
+                handler.declare_dead(&name, serde_json::from_slice(&json)?),
             )
         }
         Request::Restore(name) => reply(channel, handler.restore_local_guests(&name)),
@@ -143,14 +141,11 @@ impl<'a> Client<'a> {
     }
 
     /// The outer error is a failure of the connection, and the inner one the Master's refusal.
-    pub(crate) fn declare_dead(mut self, name: &str, shown: Option<&Plan>) -> Result<Reply<()>> {
-        let Some(plan) = shown else {
-            return self.exchange(&Request::Dead(name.to_owned()));
-        };
+    pub(crate) fn declare_dead(mut self, name: &str, shown: &Plan) -> Result<Reply<()>> {
         self.channel
             .send_json(&Request::DeadWithPlan(name.to_owned()))?;
         self.channel
-            .send_stream(serde_json::to_vec(plan)?.as_slice())?;
+            .send_stream(serde_json::to_vec(shown)?.as_slice())?;
         self.channel.receive_json()
     }
 
@@ -221,7 +216,10 @@ mod tests {
             (Request::Summary, r#""Summary""#),
             (Request::Metadata, r#""Metadata""#),
             (Request::Manual(true), r#"{"Manual":true}"#),
-            (Request::Dead("b".to_owned()), r#"{"Dead":"b"}"#),
+            (
+                Request::DeadWithPlan("b".to_owned()),
+                r#"{"DeadWithPlan":"b"}"#,
+            ),
             (Request::Restore("b".to_owned()), r#"{"Restore":"b"}"#),
         ] {
             assert_eq!(serde_json::to_string(&request).unwrap(), wanted);

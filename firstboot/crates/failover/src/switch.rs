@@ -308,7 +308,7 @@ pub fn hand_over(root: &Sysroot, successor: &str) -> Result<()> {
             && ElectorView::read_last(root).is_some_and(|view| view.is_reachable(successor))
     };
 
-    // A successor of release 0.5.0 gives up after 15 s, which large metadata exceed.
+    // ONLY-FOR-0.5.0: such a successor gives up after 15 s, which large metadata exceed.
     if let Err(error) = succession::ask_to_take_over(root, target, &keep_waiting) {
         log::info!("{successor} has not taken the role yet: {error:#}");
         switch(root, Some(successor), true)?;

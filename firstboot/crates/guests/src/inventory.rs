@@ -79,7 +79,7 @@ fn published_bridges(root: &Sysroot, node: &str) -> Result<Option<BTreeSet<Strin
     published_list(root, &pmxcfs::cias::node_bridges(node))
 }
 
-/// `None` for a node of an earlier release. A damaged list must not stop a failover either.
+/// `None` for a node that has published none yet. A damaged list must not stop a failover either.
 fn published_list(root: &Sysroot, file: &str) -> Result<Option<BTreeSet<String>>> {
     match root.try_read_json(file) {
         Err(error) if error.is::<serde_json::Error>() => Ok(None),

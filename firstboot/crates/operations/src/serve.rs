@@ -18,7 +18,7 @@ use crate::common::local_node::{Confirmation, LocalNode, OPERATIONS_LOG};
 use crate::common::request::{self, AnyRequest, Request};
 use crate::common::{coordinator, disarm};
 use crate::departures::{forget, leave, remove};
-use crate::evacuation::{self, Evacuation, moving, older_release, stopped_guests};
+use crate::evacuation::{self, Evacuation, ha_placed, moving, stopped_guests};
 use crate::maintenance::site_maintenance;
 use crate::recovery::{rebuild, recover, revert};
 use crate::settings::{apply, chunkserver_auth, rotate, ticket_key};
@@ -99,29 +99,20 @@ fn handle_request(local_node: &LocalNode, request: AnyRequest) -> Result<Value> 
         None
     };
 
-    let report_line = |ended| moving::report_line(local_node, &ended);
     replies! { request;
         GetRunningOperation => coordinator::running_operation(local_node),
         StartStoppedGuests => stopped_guests::start(local_node.system, &local_node.identity.name),
         AdvanceMove(id) => moving::advance(local_node, id),
         PlanMigration(migration) => evacuation::describe_migration(local_node, &migration),
-        ReceiveGuest(arrival) => older_release::receive_guest(local_node, arrival)
-            .and_then(report_line)
-            .map(drop),
+        SyncArrivedGuest(arrival) => ha_placed::sync_arrived_guest(local_node, &arrival),
         SendGuest(migration) => evacuation::migrate_guest(local_node, &migration),
-        SendGuestWithoutOverwriting(migration) => evacuation::migrate_guest(local_node, &migration),
-        AdoptGuest(adoption) => {
-            older_release::adopt_guest(local_node, &adoption.dead_node, adoption.arrival)
-                .and_then(report_line)
-        },
         KeepGatewayArchive => backup::run(local_node.root, Duration::from_hours(1)),
         Revert(step) => revert::execute_step(local_node, &step),
         PlanLeave => leave::plan_for_guests(local_node),
         Leave(options) => {
             let confirmation = leave_confirmation(&options);
-            leave::run(local_node, None, false, confirmation, options.guests.as_ref())
+            leave::run(local_node, None, false, confirmation, Some(&options.guests))
         },
-        RemoveDeadNode(name) => remove::remove_dead_node(local_node, &name),
         RemoveAsShown(shown) => remove::remove_as_shown(local_node, &shown.name, &shown.guests),
         ForgetNode(notice) => forget::forget_departed_node(local_node, notice),
         DisarmHa(step) => ha_fencing::disarm(local_node.system, step.daemon, &step.operation),

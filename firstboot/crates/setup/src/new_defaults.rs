@@ -1,5 +1,7 @@
 //! Once no node has release 0.5.0 any more, each takes the new defaults that cut nothing off. It
 //! writes them into its own file, so that an administrator's edits on single nodes stay.
+//!
+//! ONLY-FOR-0.5.0: the wait for the other nodes.
 
 use anyhow::Result;
 use cias_cluster::nodes::{self, NodeRow};

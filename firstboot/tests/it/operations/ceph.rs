@@ -72,6 +72,12 @@ fn take_changes(node: &Node) -> String {
     changes.trim().replace('\n', "; ")
 }
 
+/// The node's reply when an update asks whether it can be spared.
+fn plan_evacuation(node: &Node) -> String {
+    let options = json!({"consent": "no-guest", "ignores_qemu": false});
+    obey(node, &json!({"update": {"plan-evacuation-with": options}}))
+}
+
 #[test]
 fn a_maintenance_clears_only_the_flag_that_it_has_set_and_only_once_the_osd_is_back() {
     let node = ceph_master(&[Alive, Alive]);
@@ -118,7 +124,7 @@ fn no_node_goes_while_ceph_catches_up_or_with_the_last_manager() {
         6,
         &["129 of 129 placement groups are not clean"],
     );
-    let reply = obey(&node, &json!({"update": "plan-evacuation"}));
+    let reply = plan_evacuation(&node);
     assert!(reply.contains("Ceph is catching up"), "{reply}");
 
     let node = ceph_master(&[Alive, Alive]);
@@ -161,7 +167,7 @@ fn no_node_goes_with_a_metadata_server_that_has_no_successor() {
             for words in ["maintenance on --dry-run", "leave --dry-run"] {
                 assert_prints(&node, words, 5, &["no metadata server on another node"]);
             }
-            let reply = obey(&node, &json!({"update": "plan-evacuation"}));
+            let reply = plan_evacuation(&node);
             assert!(reply.contains("no metadata server"), "{reply}");
         }
     }

@@ -46,7 +46,7 @@ fn no_operation_begins_while_another_node_runs_one_unless_that_node_has_died() {
 }
 
 #[test]
-fn a_coordinator_is_named_to_both_releases_until_it_is_killed() {
+fn a_coordinator_is_named_to_other_nodes_until_it_is_killed() {
     let node = pve9_master(&[], "");
     let mut command = node.command(&["rebuild"], &[]);
     command.stdin(Stdio::piped()).stderr(Stdio::piped());
@@ -55,14 +55,12 @@ fn a_coordinator_is_named_to_both_releases_until_it_is_killed() {
     assert!(lines.any(|line| line.unwrap().contains("to go on")));
 
     let busy = "`cias rebuild` is running on a";
-    assert!(obey(&node, &json!("running-operation")).contains(busy));
-    let refusal = obey(&node, &json!({"update": "check-idle"}));
+    let reply = obey(&node, &json!("running-operation"));
+    assert!(reply.contains(busy), "{reply}");
 
-    // Release 0.3.0 gives such a refusal too, and does not know the first request.
     let other = pve9_master(&[Alive], "");
-    other.put("refusal", refusal);
-    let older = "case $(/bin/dd bs=4096 count=1 status=none) in *check-idle*) /bin/cat $ROOT/refusal ;; *) exit 2 ;; esac";
-    other.stub("ssh", Some(older));
+    other.put("reply", reply);
+    other.stub("ssh", Some("/bin/cat $ROOT/reply"));
     assert_prints(
         &other,
         "maintenance off b",
@@ -79,7 +77,7 @@ fn a_coordinator_is_named_to_both_releases_until_it_is_killed() {
 }
 
 #[test]
-fn a_node_that_is_broken_or_too_old_to_answer_holds_nothing_up() {
+fn a_node_that_does_not_answer_holds_nothing_up() {
     let node = pve9_master(&[Alive], "");
     node.stub("ssh", Some("exit 255"));
     assert_prints(
@@ -88,8 +86,6 @@ fn a_node_that_is_broken_or_too_old_to_answer_holds_nothing_up() {
         0,
         &["unknown whether an operation runs on b"],
     );
-    node.stub("ssh", Some("exit 2"));
-    assert_prints(&node, "maintenance off b", 0, &[]);
 }
 
 #[test]

@@ -29,8 +29,7 @@ case $(/bin/dd bs=4096 count=1 status=none) in
     *list-updates*) echo '{"Ok": []}' ;;
     *boot-state*) echo '{"Ok": {"boot_id": "1"}}' ;;
     *running-operation*) echo '{"Ok": null}' ;;
-    *plan-evacuation-with*) exit 2 ;;
-    *plan-evacuation*) echo '{"Ok": {"steps": [], "left": []}}' ;;
+    *plan-evacuation-with*) echo '{"Ok": {"steps": [], "left": []}}' ;;
     *) exit 255 ;;
 esac"#;
 
@@ -68,6 +67,13 @@ fn outdated_node(others: &[PeerState], quorum_section: &str) -> Node {
 fn assert_step(node: &Node, step: &str, part: &str) {
     let reply = obey(node, &json!({ "update": step }));
     assert!(reply.contains(part), "{step}: {reply}");
+}
+
+#[track_caller]
+fn assert_evacuation(node: &Node, part: &str) {
+    let options = json!({"consent": "no-guest", "ignores_qemu": false});
+    let reply = obey(node, &json!({"update": {"evacuate-with": options}}));
+    assert!(reply.contains(part), "{reply}");
 }
 
 fn assert_untouched(node: &Node) {
@@ -160,7 +166,7 @@ fn a_node_that_either_majority_needs_is_not_taken_out() {
                 "echo 'Membership information\n1 1 A,V,NMW a (local)\n2 1 {flags_of_b} b'"
             )),
         );
-        assert_step(&node, "evacuate", refusal);
+        assert_evacuation(&node, refusal);
         assert!(!node.path(OWN_MAINTENANCE).exists());
     }
 }
@@ -240,7 +246,7 @@ fn a_stopped_update_is_found_resumed_first_and_cancelled_only_while_nobody_runs_
     );
 
     let lock = cias_host::files::lock_blocking(&node.path("run/cias/update.lock")).unwrap();
-    assert_step(&node, "check-idle", "an update is running on a");
+    assert!(obey(&node, &json!("running-operation")).contains("an update is running on a"));
     assert_prints(&node, "update --cancel", 6, &["an update is running on a"]);
     drop(lock);
 
@@ -279,7 +285,7 @@ fn only_its_own_option_consents_to_shutting_a_guest_down() {
     for words in ["update --yes", "maintenance on --force"] {
         assert_prints(&node, words, 5, &["remove usb0", "--stop-guests"]);
     }
-    assert_step(&node, "evacuate", "remove usb0");
+    assert_evacuation(&node, "remove usb0");
 
     let plan = ["guest 101 is SHUT DOWN until the maintenance ends"];
     assert_prints(&node, "update --stop-guests --dry-run", 0, &plan);

@@ -50,14 +50,11 @@ impl FencingState {
             self.announced_at = now;
         }
 
-        // After a boot nothing has been promised yet. A daemon of an earlier release promised to
-        // freeze every guest.
-        let has_promised = self.heartbeat.is_fenced || !self.frozen.is_empty();
-        let before = match self.policy_in_force.take() {
-            Some(before) => before,
-            None if has_promised => FencingPolicy::default(),
-            None => self.announced_policy.clone(),
-        };
+        // After a boot nothing has been promised yet.
+        let before = self
+            .policy_in_force
+            .take()
+            .unwrap_or_else(|| self.announced_policy.clone());
 
         self.policy_in_force = Some(if self.lease.was_answered_since(self.announced_at) {
             self.announced_policy.clone()

@@ -298,7 +298,7 @@ impl<'n, E: DaemonEnvironment> ElectionDaemon<'n, E> {
                     self.environment
                         .send_lease_message(Some(from), LeaseMessage::Grant(nonce))?;
                 }
-                self.answer_heartbeat_if_leaderless(from, nonce)?;
+                self.participant.add_to_batch(nonce, self.environment.now());
             }
         }
         Ok(())

@@ -111,7 +111,7 @@ impl rpc::Handler for FailoverManager {
         guest_takeover::guest_ownership(self, node)
     }
 
-    fn declare_dead(&self, name: &str, shown: Option<Plan>) -> Result<()> {
+    fn declare_dead(&self, name: &str, shown: Plan) -> Result<()> {
         guest_takeover::accept_dead_node(self, name, shown)
     }
 

@@ -8,7 +8,7 @@ mod executor_tests;
 mod guest_sync;
 mod hand_over;
 pub mod put_back;
-pub mod revert_steps;
+mod revert_steps;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -72,8 +72,7 @@ pub struct ReplacedCopy {
 #[derive(Serialize, Deserialize)]
 #[serde(untagged)]
 pub(crate) enum StoredRecord {
-    /// Earlier releases skip this form. They would ignore new fields, and start a guest that stays
-    /// off.
+    /// The record of a command's move has a key of its own.
     Commanded {
         commanded: MoveRecord,
     },
@@ -168,7 +167,7 @@ impl MoveRecord {
 
     /// Fails if a revert is so late that nobody expects its shutdown, and the guest may have data
     /// that the administrator has not decided to give up.
-    pub fn require_recent(&self) -> Result<()> {
+    pub(crate) fn require_recent(&self) -> Result<()> {
         let age = self.requested_at.and_then(|time| time.elapsed().ok());
         ensure!(
             age.is_none_or(|age| age <= REVERT_TIMEOUT),
@@ -180,7 +179,7 @@ impl MoveRecord {
 
     /// This record once the guest has reached its new node.
     #[must_use]
-    pub fn arrived(&self, root: &Sysroot) -> Self {
+    pub(crate) fn arrived(&self, root: &Sysroot) -> Self {
         let GuestMove {
             id,
             from,
@@ -363,29 +362,6 @@ impl MoveRecord {
             &root.path(&config::set_aside_file(*kind, to, *id)),
         )
     }
-}
-
-/// Gives a guest back to `node` if `cias remove` of release 0.2.0 has not finished restoring it.
-/// That release marks such a restore with a file beside the configuration. Returns whether it has.
-pub fn cancel_adoption(root: &Sysroot, kind: GuestKind, node: &str, id: u32) -> Result<bool> {
-    let file = kind.config_file(node, id);
-    let marker = format!("{file}.adopting");
-    if !root.try_exists(&marker)? {
-        return Ok(false);
-    }
-
-    if let Some(placeholder) = config::restore_placeholder(root, id)? {
-        files::remove(&root.path(&placeholder))?;
-    }
-    let is_unfinished = config::find_guest(root, id)?.is_none();
-    if is_unfinished {
-        files::rename(
-            &root.path(&config::set_aside_file(kind, node, id)),
-            &root.path(&file),
-        )?;
-    }
-    files::remove(&root.path(&marker))?;
-    Ok(is_unfinished)
 }
 
 /// Moves the configuration of a guest to the node `to`, which must be able to reach its disks.

@@ -97,7 +97,11 @@ pub fn to_replaced_copy(record: &MoveRecord, why: String) -> MoveRecord {
 }
 
 /// The new node has failed to restore the guest.
-pub fn after_restoring(root: &Sysroot, record: &MoveRecord, error: &Error) -> Result<MoveRecord> {
+pub(super) fn after_restoring(
+    root: &Sysroot,
+    record: &MoveRecord,
+    error: &Error,
+) -> Result<MoveRecord> {
     record.undo(root)?;
     let aside = record.aside_file();
     if root.try_exists(&aside)? {
@@ -112,7 +116,7 @@ pub fn after_restoring(root: &Sysroot, record: &MoveRecord, error: &Error) -> Re
 }
 
 /// The new node has failed to start the guest, which `may_run` there all the same.
-pub fn after_starting(
+pub(super) fn after_starting(
     root: &Sysroot,
     record: &MoveRecord,
     may_run: bool,

@@ -21,7 +21,7 @@ pub(super) fn require_no_earlier_copy(root: &Sysroot, aside: &str) -> Result<()>
 }
 
 /// Shuts a guest of this node down and sets it aside as the copy `name`, or finishes doing so.
-pub fn set_present_copy_aside(
+pub(super) fn set_present_copy_aside(
     system: &System,
     own_name: &str,
     kind: GuestKind,
@@ -69,7 +69,7 @@ pub(super) fn cancel_setting_aside(
 }
 
 /// Makes the copy with this name, which this node has, the guest again.
-pub fn reinstate(system: &System, name: &str) -> Result<()> {
+pub(super) fn reinstate(system: &System, name: &str) -> Result<()> {
     let _lock = set_aside::lock(&system.root)?;
     set_aside::find(&system.root, name)?.reinstate(system)
 }

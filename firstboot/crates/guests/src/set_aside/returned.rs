@@ -103,13 +103,6 @@ pub(crate) fn retire_old_copy(
 
     match &owner {
         None if is_moving()? => return Ok(None),
-        None => {
-            let is_kept = moves::cancel_adoption(root, *kind, own_name, *id)?;
-            if is_kept {
-                log::info!("guests: {id} stays here, as its restore has not ended");
-                return Ok(None);
-            }
-        }
         // A process or a disk of the guest may just be arriving here.
         Some((node, kind))
             if GuestConfig::read(root, &kind.config_file(node, *id))?.lock == "migrate" =>

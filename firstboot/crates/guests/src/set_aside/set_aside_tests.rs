@@ -147,18 +147,6 @@ fn disks_that_a_guest_uses_or_that_are_arriving_keep_their_names() {
 }
 
 #[test]
-fn a_node_that_returns_while_its_removal_restores_a_guest_keeps_it() {
-    let tree = cluster();
-    let root = tree.root();
-    set_up_returning_node(&root);
-    std::fs::remove_file(root.path(&config::vm_config_file("b", 101))).unwrap();
-    put(&root, "/etc/pve/nodes/a/qemu-server/101.conf.adopting", "");
-
-    assert_eq!((retire_leftover(&root), root.exists(DISK)), (None, true));
-    assert_eq!(config::vm_owner(&root, 101).unwrap().as_deref(), Some("a"));
-}
-
-#[test]
 fn a_server_that_was_removed_and_has_joined_again_offers_the_disks_that_it_moved_away() {
     let tree = cluster();
     let root = tree.root();

@@ -35,7 +35,7 @@ pub fn suspend(system: &System) -> Result<()> {
 
 /// Whether the stop of [`suspend`] still lasts.
 pub fn is_suspended(root: &Sysroot, view: &ElectorView) -> bool {
-    // A Master of release 0.5.0 does not tell its settings.
+    // ONLY-FOR-0.5.0: such a Master does not tell its settings.
     let is_master_unknown = view
         .leader()
         .is_some_and(|(id, leader)| id != view.me && leader.vrrp_checksum.is_none());

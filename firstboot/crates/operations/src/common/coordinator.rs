@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use cias_cluster::peers::{self, ClusterPeer};
-use cias_cluster::remote::OlderRelease;
 use cias_cluster::voting::view::ElectorView;
 use cias_host::outcome::ErrorClass;
 use cias_host::system::Sysroot;
@@ -23,7 +22,7 @@ use cias_state::update::UpdateRecord;
 use nix::fcntl::Flock;
 
 use super::local_node::{LocalNode, OPERATIONS_LOG};
-use super::request::{self, UpdateStep};
+use super::request;
 
 const UPDATE: &str = "an update";
 
@@ -69,15 +68,11 @@ pub(crate) fn lock_step(local_node: &LocalNode) -> Option<Flock<File>> {
 
 /// A sentence about the operation that runs on this node, if one does.
 pub(crate) fn running_operation(local_node: &LocalNode) -> Result<Option<String>> {
-    match require_idle(local_node) {
-        Ok(()) => Ok(None),
+    match try_lock(local_node) {
+        Ok(_) => Ok(None),
         Err(error) if ErrorClass::of(&error) == ErrorClass::TryLater => Ok(Some(error.to_string())),
         Err(error) => Err(error),
     }
-}
-
-pub(crate) fn require_idle(local_node: &LocalNode) -> Result<()> {
-    try_lock(local_node).map(drop)
 }
 
 fn try_lock(local_node: &LocalNode) -> Result<Flock<File>> {
@@ -130,7 +125,8 @@ fn describe_holder(local_node: &LocalNode, file: &str) -> String {
 fn ask_others(local_node: &LocalNode) -> Result<Vec<anyhow::Error>> {
     let others = reachable_others(local_node);
     let replies = parallel::parallel_map(&others, MAX_PARALLEL_REQUESTS, |peer| {
-        ask(local_node, peer)
+        local_node
+            .request(peer, request::GetRunningOperation)
             .with_context(|| format!("it is unknown whether an operation runs on {}", peer.name))
     });
 
@@ -167,23 +163,6 @@ fn read_pmxcfs<T: Send + 'static>(
 ) -> Option<T> {
     let root = root.clone();
     wait::within(PMXCFS_TIMEOUT, move || read(&root))?.ok()?
-}
-
-fn ask(local_node: &LocalNode, peer: &ClusterPeer) -> Result<Option<String>> {
-    match local_node.request(peer, request::GetRunningOperation) {
-        Err(error) if error.is::<OlderRelease>() => {}
-        reply => return reply,
-    }
-
-    // Release 0.3.0 reports only its updates, and earlier ones report nothing.
-    match local_node.request(peer, request::Update(UpdateStep::CheckIdle)) {
-        Ok(_) => Ok(None),
-        Err(error) if error.is::<OlderRelease>() => Ok(None),
-        Err(error) if ErrorClass::of(&error) == ErrorClass::TryLater => {
-            Ok(Some(format!("{error:#}")))
-        }
-        Err(error) => Err(error),
-    }
 }
 
 /// No process holds the lock of an update while that reboots its own coordinator. Without quorum or

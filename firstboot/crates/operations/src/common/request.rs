@@ -33,11 +33,11 @@ pub(crate) trait Request: Into<AnyRequest> {
 /// Turns each line `"name on the wire" => Name(Payload) -> Reply;` into a struct that implements
 /// [`Request`], and a variant of [`AnyRequest`].
 macro_rules! requests {
-    ($($(#[$doc:meta])* $wire:literal => $name:ident $(($field:ident: $payload:ty))? -> $reply:ty;)*) => {
+    ($($(#[$doc:meta])* $wire:literal $(| $alias:literal)? => $name:ident $(($field:ident: $payload:ty))? -> $reply:ty;)*) => {
         /// A request as it travels.
         #[derive(Serialize, Deserialize)]
         pub(crate) enum AnyRequest {
-            $(#[serde(rename = $wire)] $name $(($payload))?,)*
+            $(#[serde(rename = $wire $(, alias = $alias)?)] $name $(($payload))?,)*
         }
 
         $(
@@ -68,15 +68,10 @@ requests! {
     "advance-move" => AdvanceMove(id: u32) -> ();
     /// The reply is a line for the plan of [`SendGuest`].
     "plan-migration" => PlanMigration(migration: PlannedMigration) -> String;
-    /// To and from earlier releases: sync and start a guest that has just arrived.
-    "receive" => ReceiveGuest(arrival: GuestArrival) -> ();
-    /// Migrate a guest to another node.
-    "send" => SendGuest(migration: PlannedMigration) -> ();
-    /// Like [`SendGuest`], but unknown to release 0.1.0, which would overwrite files on the target.
-    "send-without-overwriting" => SendGuestWithoutOverwriting(migration: PlannedMigration) -> ();
-    /// To and from earlier releases: restore and start a guest of a dead node. The reply is a line
-    /// for the report.
-    "adopt" => AdoptGuest(adoption: GuestAdoption) -> String;
+    /// Sync the local disks of a guest that ha-manager has moved to the node.
+    "receive" => SyncArrivedGuest(arrival: GuestArrival) -> ();
+    /// Migrate a guest to another node. ONLY-FOR-0.5.0: the second name, and `$alias` above.
+    "send" | "send-without-overwriting" => SendGuest(migration: PlannedMigration) -> ();
     /// Copy the newest archive of the gateway VM to the local disk.
     "keep-gateway" => KeepGatewayArchive -> String;
     /// Do one step of `cias revert`.
@@ -87,9 +82,7 @@ requests! {
     "plan-leave" => PlanLeave -> Plan;
     /// Run `cias leave`.
     "leave" => Leave(options: LeaveOptions) -> OperationReport;
-    /// To the Master: remove the dead node of this name.
-    "remove" => RemoveDeadNode(name: String) -> OperationReport;
-    /// The same, with the plan for its guests that the administrator has confirmed.
+    /// To the Master: remove a dead node, with the plan for its guests that the administrator has confirmed.
     "remove-as-shown" => RemoveAsShown(removal: ShownRemoval) -> OperationReport;
     /// Take a node that has left out of all lists. Any node forwards this to the Master.
     "forget" => ForgetNode(notice: RemovalNotice) -> OperationReport;
@@ -183,9 +176,7 @@ impl AnyRequest {
             Self::IsInSiteMaintenance | Self::SetSiteMaintenance(_) => Duration::from_mins(2),
             Self::StopGuests
             | Self::CompareSiteFile(_)
-            | Self::Update(
-                UpdateStep::CheckIdle | UpdateStep::CheckNoFindings | UpdateStep::Reboot,
-            )
+            | Self::Update(UpdateStep::CheckNoFindings | UpdateStep::Reboot)
             | Self::CanAuthenticate
             | Self::KeepOriginals(_)
             | Self::DisarmHa(_)
@@ -204,13 +195,9 @@ impl AnyRequest {
             Self::Leave(LeaveOptions {
                 is_dry_run: false,
                 ..
-            }) | Self::RemoveDeadNode(_)
-                | Self::RemoveAsShown(_)
+            }) | Self::RemoveAsShown(_)
                 | Self::Update(
-                    UpdateStep::Evacuate
-                        | UpdateStep::EvacuateWith(_)
-                        | UpdateStep::Install
-                        | UpdateStep::EndMaintenance
+                    UpdateStep::EvacuateWith(_) | UpdateStep::Install | UpdateStep::EndMaintenance
                 )
         )
     }
@@ -220,14 +207,13 @@ impl AnyRequest {
     pub(crate) fn needs_lock(&self) -> bool {
         matches!(
             self,
-            Self::ReceiveGuest(_)
+            Self::SyncArrivedGuest(_)
                 | Self::DissolveCluster(_)
                 | Self::JoinRebuiltCluster(_)
                 | Self::InstallSiteFile(_)
                 | Self::InstallSecrets(_)
                 | Self::InstallPackage(_)
                 | Self::UpgradeMooseFs(_)
-                | Self::AdoptGuest(_)
                 | Self::Revert(_)
                 | Self::Recover(_)
                 | Self::StageChunk(_)
@@ -247,23 +233,14 @@ pub(crate) struct PlannedMigration {
     pub(crate) is_live_only: bool,
 }
 
-/// What a guest's new node does with it.
+/// A guest that has arrived on its new node.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct GuestArrival {
     pub(crate) id: u32,
     pub(crate) kind: GuestKind,
-    /// The archive to restore the guest from, unless the guest exists already.
-    pub(crate) archive: Option<String>,
-    #[serde(rename = "starts")]
+    /// ONLY-FOR-0.5.0: it cannot read the request without this, which is always false.
+    #[serde(default, rename = "starts")]
     pub(crate) should_start: bool,
-}
-
-/// The handover of a dead node's guest to a live node.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct GuestAdoption {
-    #[serde(rename = "from")]
-    pub(crate) dead_node: String,
-    pub(crate) arrival: GuestArrival,
 }
 
 /// What one node does for `cias revert`.
@@ -272,18 +249,13 @@ pub(crate) struct GuestAdoption {
 pub(crate) enum RevertStep {
     /// The node that holds the copy with this name checks that it is usable.
     Check(String),
-    /// The guest's node shuts the guest down and sets it aside.
-    SetAside(u32),
-    /// The node that holds the copy with this name makes it the guest again, and starts it.
-    Reinstate(String),
 }
 
 #[derive(Serialize, Deserialize)]
 pub(crate) struct LeaveOptions {
     pub(crate) is_dry_run: bool,
     /// The reply to [`PlanLeave`].
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) guests: Option<Plan>,
+    pub(crate) guests: Plan,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -337,7 +309,7 @@ pub(crate) struct NodeHoldings {
     /// The guests that have files on the node's own disk.
     #[serde(rename = "local")]
     pub(crate) local_guests: BTreeSet<u32>,
-    /// Whether those include the guests on `local-zfs`, which release 0.3.0 does not look for.
+    /// Whether those include the guests on `local-zfs`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) has_listed_zfs: bool,
     /// The cluster's nodes, as this one knows them.
@@ -512,8 +484,6 @@ impl StopConsent {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum UpdateStep {
-    /// Fails if the node is busy with a cluster-wide operation.
-    CheckIdle,
     /// Fails if the doctor finds something that makes an update unsafe. Only a node's own doctor
     /// reports on it while it is in maintenance.
     CheckNoFindings,
@@ -529,10 +499,6 @@ pub(crate) enum UpdateStep {
     Reboot,
     Converge,
     EndMaintenance,
-    /// To and from release 0.3.0, which has no options.
-    PlanEvacuation,
-    /// Likewise.
-    Evacuate,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -584,7 +550,7 @@ mod tests {
 
     #[test]
     fn requests_have_their_released_form_on_the_wire() {
-        let step = RevertStep::SetAside(101);
+        let step = RevertStep::Check("copy".into());
         let cases: [(AnyRequest, &str); 6] = [
             (GetHoldings.into(), r#""holdings""#),
             (StopKeepalived.into(), r#""rest-keepalived""#),
@@ -596,12 +562,12 @@ mod tests {
             (
                 Leave(LeaveOptions {
                     is_dry_run: true,
-                    guests: None,
+                    guests: Plan::default(),
                 })
                 .into(),
-                r#"{"leave":{"is_dry_run":true}}"#,
+                r#"{"leave":{"is_dry_run":true,"guests":{"moves":[],"refusals":[]}}}"#,
             ),
-            (Revert(step).into(), r#"{"revert":{"set-aside":101}}"#),
+            (Revert(step).into(), r#"{"revert":{"check":"copy"}}"#),
         ];
         for (request, json) in cases {
             assert_eq!(serde_json::to_string(&request).unwrap(), json);
@@ -614,13 +580,11 @@ mod tests {
         let released = r#"
             "keep-gateway" "is-in-site-maintenance" "holdings" "resume" "is-on-mains" "stop-guests"
             "power-off" "converge" "rest-keepalived" "restart-web-services" "can-authenticate"
-            "version" {"remove":"a"} {"site-maintenance":true} {"dissolve":"a"} {"reads":"/mnt/mfs"}
-            {"compare":"text"} {"install":"text"} {"upgrade":"AAAA"} {"leave":{"is_dry_run":false}}
-            {"revert":{"check":"copy"}} {"revert":{"reinstate":"copy"}}
-            {"receive":{"id":101,"kind":"machine","archive":null,"starts":true}}
+            "version" {"site-maintenance":true} {"dissolve":"a"} {"reads":"/mnt/mfs"}
+            {"compare":"text"} {"install":"text"} {"upgrade":"AAAA"}
+            {"revert":{"check":"copy"}}
+            {"receive":{"id":101,"kind":"machine","starts":false}}
             {"send":{"id":101,"kind":"machine","to":"b"}}
-            {"send-without-overwriting":{"id":101,"kind":"machine","to":"b"}}
-            {"adopt":{"from":"a","arrival":{"id":101,"kind":"machine","archive":"x","starts":false}}}
             {"forget":{"name":"a","mail":null,"done":{"steps":[],"left":["x"]}}}
             {"rekey":{"former":"old","values":[["key","new"]]}}
         "#;
@@ -628,5 +592,15 @@ mod tests {
             let request: AnyRequest = serde_json::from_str(json).expect(json);
             assert_eq!(serde_json::to_string(&request).unwrap(), json);
         }
+    }
+
+    /// ONLY-FOR-0.5.0
+    #[test]
+    fn the_other_forms_that_the_last_release_sends_are_read() {
+        let read = |json| serde_json::from_str::<AnyRequest>(json).unwrap();
+        let send = r#"{"send-without-overwriting":{"id":101,"kind":"machine","to":"b"}}"#;
+        assert!(matches!(read(send), AnyRequest::SendGuest(_)));
+        let receive = r#"{"receive":{"id":101,"kind":"machine","archive":null,"starts":false}}"#;
+        assert!(matches!(read(receive), AnyRequest::SyncArrivedGuest(_)));
     }
 }

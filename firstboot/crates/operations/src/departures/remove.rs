@@ -6,7 +6,6 @@ use cias_cluster::enrol::{returning, store};
 use cias_cluster::ledger_store;
 use cias_cluster::networks::links;
 use cias_cluster::peers::{self, ClusterPeer, NodeSshKeys};
-use cias_cluster::remote::OlderRelease;
 use cias_cluster::voting::view::{FailoverReport, FencingCertainty};
 use cias_election::founder::ledger::{LedgerEntry, LedgerState};
 use cias_failover::dead;
@@ -110,13 +109,7 @@ pub(crate) fn ask_master(
         name: name.to_owned(),
         guests,
     };
-    let done = match local_node.request(&master, request::RemoveAsShown(removal)) {
-        Err(error) if error.is::<OlderRelease>() => {
-            log::warn!("{error}, and chooses the guests' nodes by itself");
-            local_node.request(&master, request::RemoveDeadNode(name.to_owned()))?
-        }
-        reply => reply?,
-    };
+    let done = local_node.request(&master, request::RemoveAsShown(removal))?;
     peers::refresh(local_node.root, &local_node.identity.name)?;
     Ok(done)
 }
@@ -127,10 +120,7 @@ fn ask_to_leave(
     confirmation: Confirmation,
 ) -> Result<OperationReport> {
     let peer = peers::find(local_node.root, name)?;
-    let guests = match local_node.request(&peer, request::PlanLeave) {
-        Err(error) if error.is::<OlderRelease>() => None,
-        reply => Some(reply?),
-    };
+    let guests = local_node.request(&peer, request::PlanLeave)?;
     let leave = |is_dry_run| {
         let guests = guests.clone();
         local_node.request(&peer, request::Leave(LeaveOptions { is_dry_run, guests }))
@@ -238,12 +228,7 @@ fn declare_dead(local_node: &LocalNode, name: &str, shown: &Plan) -> Result<()> 
     );
     wait_until_offline(local_node, name)?;
 
-    dead::declare_dead(
-        &local_node.site,
-        local_node.identity.address,
-        name,
-        Some(shown),
-    )?;
+    dead::declare_dead(&local_node.site, local_node.identity.address, name, shown)?;
     local_node.wait_for("the failover manager", SETTLE_TIMEOUT, || {
         (FailoverReport::read_last(root).lost_nodes.get(name) == Some(&FencingCertainty::Declared))
             .then_some(())

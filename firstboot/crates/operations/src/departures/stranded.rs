@@ -150,11 +150,6 @@ pub(super) fn execute(
 /// Cancels the moves that wait for the dead node `name`, and waits for those that lead away from it.
 fn end_open_moves(local_node: &LocalNode, name: &str) -> Result<()> {
     let root = local_node.root;
-    for kind in GuestKind::ALL {
-        for id in config::set_aside_guests(root, name, kind)? {
-            moves::cancel_adoption(root, kind, name, id)?;
-        }
-    }
     for record in moves::open(root)? {
         let next = executor::next_step(root, &record)?;
         let Some((_, step)) = next.filter(|(node, _)| *node == name) else {
@@ -186,7 +181,7 @@ fn end_open_moves(local_node: &LocalNode, name: &str) -> Result<()> {
     let have_ended = Wait::new(local_node.system.runner, DISK_COPY_TIMEOUT).until(|| {
         for record in moves::open(root)? {
             let planned = &record.planned;
-            // A container on shared storage has left already, and release 0.1.0 never ends its move.
+            // A container on shared storage has left already.
             let is_awaited = planned.kind == GuestKind::Vm || planned.method.is_restore();
             if planned.from == name && is_awaited && executor::next_step(root, &record)?.is_some() {
                 let to = &planned.to;

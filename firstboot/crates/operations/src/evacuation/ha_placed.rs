@@ -6,13 +6,15 @@ use std::collections::BTreeSet;
 use anyhow::Result;
 use cias_cluster::peers;
 use cias_guests::ha::{ha_manager, placements};
+use cias_guests::moves::MoveRecord;
 use cias_guests::obstacles::has_ha_rules;
-use cias_guests::{GuestMove, Inventory, Plan};
+use cias_guests::{GuestMove, Inventory, MoveMethod, Plan};
 use cias_host::system::Sysroot;
 use cias_platform::cluster::durability;
 use cias_platform::fencing::ha_status::HaStatus;
 use cias_platform::guests::config::{self, DiskSharing, GuestConfig};
 
+use super::moving;
 use crate::common::local_node::LocalNode;
 use crate::common::report::OperationReport;
 use crate::common::request::{self, GuestArrival};
@@ -85,12 +87,25 @@ fn sync_local_disks(local_node: &LocalNode, id: u32) -> Result<()> {
         let arrival = GuestArrival {
             id,
             kind,
-            archive: None,
             should_start: false,
         };
-        local_node.request(&peers::find(root, &node)?, request::ReceiveGuest(arrival))?;
+        local_node.request(
+            &peers::find(root, &node)?,
+            request::SyncArrivedGuest(arrival),
+        )?;
     }
     Ok(())
+}
+
+/// The new node's part of [`sync_local_disks`]: the last step of a move, without the start.
+pub(crate) fn sync_arrived_guest(local_node: &LocalNode, arrival: &GuestArrival) -> Result<()> {
+    let executor = local_node.move_executor()?;
+    let record = MoveRecord::commanded(GuestMove {
+        kind: arrival.kind,
+        stays_off: true,
+        ..GuestMove::new(arrival.id, "", executor.own_name, MoveMethod::Migrate)
+    });
+    moving::report_line(local_node, &executor.finish(&record)?).map(drop)
 }
 
 /// The line of a report for such a guest, unless it was destroyed.

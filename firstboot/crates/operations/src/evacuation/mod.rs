@@ -2,7 +2,6 @@
 
 pub(crate) mod ha_placed;
 pub(crate) mod moving;
-pub(crate) mod older_release;
 pub(crate) mod parallel;
 pub mod stopped_guests;
 
@@ -19,7 +18,6 @@ use cias_guests::local::control;
 use cias_guests::obstacles::{inspect_guest, objection_of_target, obstacles_to_any_action};
 use cias_guests::restore::DISK_COPY_TIMEOUT;
 use cias_guests::{Guest, GuestMove, GuestState, Intent, Inventory, MoveMethod, Plan, Refusal};
-use cias_host::files;
 use cias_platform::cluster::members::Members;
 use cias_platform::guests::{GuestKind, commands, config, local};
 use cias_storage::backup::from_peer;
@@ -29,9 +27,6 @@ use cias_storage::moosefs::diskless::is_diskless;
 use crate::common::local_node::{LocalNode, refused};
 use crate::common::report::{OperationReport, size_and_duration};
 use crate::common::request::{self, EvacuationOptions, PlannedMigration, StopConsent};
-
-/// Where earlier releases record the migration of a running guest.
-const EARLIER_MIGRATION: &str = "/var/lib/cias/trip.json";
 
 /// The plan for moving everything off this node.
 pub(crate) struct Evacuation {
@@ -312,7 +307,6 @@ fn other_nodes(local_node: &LocalNode, view: &ElectorView, targets: Targets) -> 
 
 /// Ends the moves to and from this node that are under way, so that a plan finds all guests at rest.
 pub(crate) fn finish_earlier_moves(local_node: &LocalNode) -> Result<()> {
-    let root = local_node.root;
     let me = &local_node.identity.name;
     moving::finish_interrupted(local_node, |planned| {
         planned.from == *me || planned.to == *me
@@ -320,14 +314,6 @@ pub(crate) fn finish_earlier_moves(local_node: &LocalNode) -> Result<()> {
     moving::wait_for_automatic_moves(local_node)?;
     if let Err(error) = placements::wait_for_placements(local_node.system, me, &BTreeSet::new()) {
         log::warn!("{error:#}");
-    }
-
-    // That record may be months old, and the administrator may have stopped the guest since.
-    if let Some(PlannedMigration { id, .. }) = root.try_read_json(EARLIER_MIGRATION)? {
-        log::warn!(
-            "an earlier release did not finish migrating guest {id}: start it if it should run"
-        );
-        files::remove(&root.path(EARLIER_MIGRATION))?;
     }
     Ok(())
 }

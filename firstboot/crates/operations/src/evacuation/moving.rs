@@ -3,7 +3,6 @@
 
 use anyhow::{Context, Result, bail};
 use cias_cluster::peers;
-use cias_cluster::remote::OlderRelease;
 use cias_guests::moves::executor::{self, MoveLock};
 use cias_guests::moves::{self, MoveRecord};
 use cias_guests::restore::archive;
@@ -11,7 +10,6 @@ use cias_guests::{GuestMove, MoveMethod};
 use cias_host::outcome::ErrorClass;
 use cias_host::wait::Wait;
 
-use super::older_release;
 use crate::common::local_node::{LocalNode, SETTLE_TIMEOUT};
 use crate::common::request;
 
@@ -64,12 +62,7 @@ fn follow(local_node: &LocalNode, id: u32) -> Result<MoveRecord> {
         // Without a step, the request only waits for one that the failover manager may be ending.
         stalled = next.is_none().then(|| record.clone());
         let peer = peers::find(root, next.map_or(&record.planned.to, |(node, _)| node))?;
-        let advanced = match (local_node.request(&peer, request::AdvanceMove(id)), next) {
-            (Err(error), Some((_, step))) if error.is::<OlderRelease>() => {
-                older_release::request_step(local_node, &peer, &record, step)
-            }
-            (reply, _) => reply,
-        };
+        let advanced = local_node.request(&peer, request::AdvanceMove(id));
         advanced.with_context(|| {
             format!("the move of guest {id} has not ended, and the same command goes on")
         })?;

@@ -171,7 +171,8 @@ pub(crate) fn evacuate_this_node(
     }
     mark_in_maintenance(local_node, name, &evacuation.guests.moves, options.consent)?;
 
-    // A node of release 0.3.0 may have begun its own maintenance meanwhile, and counted on this node's copies.
+    // The lock of operations passes over a node that does not answer. That one may have begun its own
+    // maintenance meanwhile, and counted on this node's copies.
     let is_new = |other: &String| other != name && !marked_before.contains(other);
     if !is_forced && nodes_in_maintenance(local_node)?.iter().any(is_new) {
         let rechecked = node_storage::confirm_stop(local_node);
@@ -392,12 +393,7 @@ fn bring_back(
     }
     log::info!("guest {id} comes back from {}", host.name);
 
-    let guest = GuestConfig::read(root, &kind.config_file(&host.name, id))?;
-    let sent = if guest.volumes.iter().any(Volume::is_local) {
-        local_node.request(host, request::SendGuestWithoutOverwriting(migration))
-    } else {
-        local_node.request(host, request::SendGuest(migration))
-    };
+    let sent = local_node.request(host, request::SendGuest(migration));
     sent.with_context(|| format!("guest {id} has not come back"))?;
     Ok(Some(format!("guest {id} is on {}", planned.to)))
 }

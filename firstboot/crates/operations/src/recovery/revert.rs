@@ -14,7 +14,7 @@ use cias_platform::guests::ha;
 use crate::common::local_node::{Confirmation, LocalNode, confirm, refused};
 use crate::common::report::OperationReport;
 use crate::common::request::{self, RevertStep};
-use crate::evacuation::{moving, older_release};
+use crate::evacuation::moving;
 
 /// Lists the copies that were set aside.
 pub fn list(local_node: &LocalNode) -> Result<OperationReport> {
@@ -157,18 +157,8 @@ fn present_guest(local_node: &LocalNode, copy: &SetAsideCopy) -> Result<Guest> {
 
 pub(crate) fn execute_step(local_node: &LocalNode, step: &RevertStep) -> Result<OperationReport> {
     local_node.refresh_peers()?;
-    match step {
-        RevertStep::Check(name) => {
-            plan_revert(local_node, &set_aside::find(local_node.root, name)?)
-        }
-        RevertStep::SetAside(id) => older_release::set_present_copy_aside(local_node, *id),
-        RevertStep::Reinstate(name) => {
-            let ended = older_release::reinstate(local_node, name)?;
-            Ok(OperationReport::from_steps([moving::report_line(
-                local_node, &ended,
-            )?]))
-        }
-    }
+    let RevertStep::Check(name) = step;
+    plan_revert(local_node, &set_aside::find(local_node.root, name)?)
 }
 
 fn plan_revert(local_node: &LocalNode, copy: &SetAsideCopy) -> Result<OperationReport> {

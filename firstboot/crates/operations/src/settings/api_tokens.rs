@@ -22,7 +22,7 @@ pub(super) fn replace_secrets(document: &mut DocumentMut, site_key: &str) -> Res
     Ok(())
 }
 
-/// A node of release 0.5.0 would keep the old secrets, and as the Master leave them valid.
+/// ONLY-FOR-0.5.0: such a node would keep the old secrets, and as the Master leave them valid.
 pub(super) fn require_one_version(versions: &[String]) -> Result<()> {
     match versions.windows(2).find(|pair| pair[0] != pair[1]) {
         Some(pair) => Err(refused(format!(

@@ -51,7 +51,7 @@ pub fn run(
     for warning in &loaded.warnings {
         log::warn!("{warning}");
     }
-    // A node of 0.5.0 may get the file: now, when it joins, or after `cias upgrade --back`.
+    // ONLY-FOR-0.5.0: such a node may get the file: now, when it joins, or after `cias upgrade --back`.
     let text = cias_site::former_defaults::for_both_releases(&loaded.text)?;
     apply_text(local_node, &text, confirmation)
 }
@@ -98,7 +98,7 @@ pub(crate) fn apply_text(
     }
     for ClusterPeer { name, .. } in &absent {
         plan.follow_ups.push(format!(
-            "{name} is unreachable, and takes the file when it returns; if it has version 0.2.0 or older, repeat this command then"
+            "{name} is unreachable, and takes the file when it returns"
         ));
     }
     if !confirm(confirmation, &plan, "yes")? {

@@ -156,17 +156,6 @@ pub fn set_aside_guests(root: &Sysroot, node: &str, kind: GuestKind) -> Result<B
         .collect())
 }
 
-/// The nodes that have a configuration of this guest [set aside](set_aside_file).
-pub fn former_owners(root: &Sysroot, kind: GuestKind, id: u32) -> Result<Vec<String>> {
-    let mut nodes = Vec::new();
-    for node in root.try_list_dir(NODES_DIR)? {
-        if root.try_exists(&set_aside_file(kind, &node, id))? {
-            nodes.push(node);
-        }
-    }
-    Ok(nodes)
-}
-
 /// The containers that belong to `node`, of the kind that the platform has.
 pub fn containers_of_node(root: &Sysroot, node: &str) -> Result<BTreeSet<u32>> {
     guests_of_node(root, node, host::of(root).container_kind())

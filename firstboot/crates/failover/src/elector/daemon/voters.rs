@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use anyhow::Result;
 use cias_cluster::voting::view::{self, PROMOTE_ALONE_REQUEST};
-use cias_election::founder::{MachineId, Nonce};
 use cias_election::master::message::Ballot;
 use cias_election::master::participant::Membership;
 use cias_election::master::voter_set::VoterSet;
@@ -108,26 +107,6 @@ impl<E: DaemonEnvironment> ElectionDaemon<'_, E> {
                 .map(|(_, peer)| &peer.status)
                 .chain([&own_status]),
         )
-    }
-
-    /// Tells the sender of a heartbeat that this node's vote is free, if it is: in the next batch,
-    /// or at once if the sender reads none.
-    pub(super) fn answer_heartbeat_if_leaderless(
-        &mut self,
-        from: MachineId,
-        heartbeat: Nonce,
-    ) -> Result<()> {
-        let now = self.environment.now();
-        let sender = self.participant.peers.get(&from);
-        if sender.is_some_and(|sender| sender.status.reads_batches) {
-            self.participant.add_to_batch(heartbeat, now);
-            return Ok(());
-        }
-
-        match self.participant.answer_heartbeat(from, heartbeat, now) {
-            Some(answer) => self.send(Some(from), answer),
-            None => Ok(()),
-        }
     }
 
     /// Extends the guest lease if a majority has confirmed that no Master exists that could take

@@ -143,13 +143,3 @@ fn a_guest_on_shared_storage_is_thawed_only_for_a_reason() {
             .contains("shut down")
     );
 }
-#[test]
-fn the_state_of_an_earlier_version_opens_and_its_promise_is_kept() {
-    let published = r#"{"life":{"end":{"secs":110,"nanos":0}},"frozen":[101],"is_armed":true,"trouble":null,
-        "pulse":{"guests":[101],"has_life":false,"is_guarded":true,"memory":8192}}"#;
-    let mut state: FencingState = serde_json::from_str(published).unwrap();
-    state.announce_policy(exempt_policy(), NEVER, AT(150));
-
-    assert_eq!(guests_that_may_run(&state, NEVER, 150), [0; 0]);
-    assert!(state.must_block_writes());
-}

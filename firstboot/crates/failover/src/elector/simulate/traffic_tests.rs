@@ -11,7 +11,7 @@ use cias_election::master::guest_lease::GUEST_LEASE;
 use cias_election::master::participant::Participant;
 use cias_election::master::voter_set::{MAX_VOTERS, VoterSet};
 use cias_election::master::voters::VoteWeights;
-use cias_election::master::wire::{ElectorChannel, LeaseMessage};
+use cias_election::master::wire::ElectorChannel;
 use cias_site::{NodeIdentity, Site};
 
 use super::machine::{DaemonEffect, SimulatedFrame, SimulatedMachine};
@@ -21,8 +21,6 @@ use crate::elector::environment::DaemonEnvironment;
 struct TestNode<'s> {
     id: MachineId,
     daemon: ElectionDaemon<'s, SimulatedMachine>,
-    /// The node acts like release 0.2.0, which neither reads nor sends batches.
-    is_old: bool,
 }
 
 impl<'s> TestNode<'s> {
@@ -52,7 +50,6 @@ impl<'s> TestNode<'s> {
         Self {
             id,
             daemon: ElectionDaemon::new(site, identity, machine, participant, None).unwrap(),
-            is_old: false,
         }
     }
 
@@ -62,7 +59,6 @@ impl<'s> TestNode<'s> {
             if let (_, DaemonEffect::Send(to, body)) = timeline.effects.pop_front()? {
                 return Some(SentFrame {
                     from: self.id,
-                    is_from_old_node: self.is_old,
                     to,
                     body,
                 });
@@ -76,17 +72,15 @@ impl<'s> TestNode<'s> {
         }
         match frame.body.clone() {
             SimulatedFrame::Envelope(envelope) => {
-                let mut envelope = Rc::unwrap_or_clone(envelope);
-                envelope.status.reads_batches &= !self.is_old && !frame.is_from_old_node;
+                let envelope = Rc::unwrap_or_clone(envelope);
                 self.daemon.receive_envelope(frame.from, envelope).unwrap();
             }
-            SimulatedFrame::Lease(message) => match Rc::unwrap_or_clone(message) {
-                LeaseMessage::FreeVote(_) if self.is_old => {}
-                message => self
-                    .daemon
+            SimulatedFrame::Lease(message) => {
+                let message = Rc::unwrap_or_clone(message);
+                self.daemon
                     .receive_lease_message(frame.from, message)
-                    .unwrap(),
-            },
+                    .unwrap();
+            }
             _ => unreachable!("the handshake is not the daemon's"),
         }
     }
@@ -94,7 +88,6 @@ impl<'s> TestNode<'s> {
 
 struct SentFrame {
     from: MachineId,
-    is_from_old_node: bool,
     to: Option<MachineId>,
     body: SimulatedFrame,
 }
@@ -112,9 +105,9 @@ impl SentFrame {
     }
 }
 
-/// Runs `count` nodes, of which the first `old_count` are old, for a second longer than their first
-/// guest lease. All must keep a lease. Returns the frames of that last second.
-fn run_without_master(count: u8, old_count: u8) -> Vec<SentFrame> {
+/// Runs `count` nodes for a second longer than their first guest lease. All must keep a lease.
+/// Returns the frames of that last second.
+fn run_without_master(count: u8) -> Vec<SentFrame> {
     let site = cias_site::defaults();
     let identity = NodeIdentity {
         address: Ipv4Addr::new(10, 254, 1, 10),
@@ -122,10 +115,7 @@ fn run_without_master(count: u8, old_count: u8) -> Vec<SentFrame> {
         fqdn: String::new(),
     };
     let mut nodes: Vec<TestNode> = (0..count)
-        .map(|number| TestNode {
-            is_old: number < old_count,
-            ..TestNode::new(number, count, &site, &identity)
-        })
+        .map(|number| TestNode::new(number, count, &site, &identity))
         .collect();
 
     let mut last_frames = Vec::new();
@@ -134,7 +124,7 @@ fn run_without_master(count: u8, old_count: u8) -> Vec<SentFrame> {
         for node in &mut nodes {
             node.daemon.environment.timeline.borrow_mut().now = now;
             let has_lease = node.daemon.tick().unwrap().fencing.heartbeat.has_lease;
-            assert!(has_lease, "{count} nodes, {old_count} old: {}", node.id);
+            assert!(has_lease, "{count} nodes: {}", node.id);
         }
         while let Some(frame) = nodes.iter().find_map(TestNode::take_sent_frame) {
             for node in &mut nodes {
@@ -152,7 +142,7 @@ fn run_without_master(count: u8, old_count: u8) -> Vec<SentFrame> {
 #[test]
 fn without_a_master_frames_and_bytes_grow_linearly_with_the_nodes() {
     for count in [3, 5, 15, 32, 128] {
-        let frames = run_without_master(count, 0);
+        let frames = run_without_master(count);
         let bytes: usize = frames.iter().map(SentFrame::encoded_length).sum();
 
         let traffic = format!("{count} nodes: {} frames, {bytes} bytes", frames.len());
@@ -160,14 +150,4 @@ fn without_a_master_frames_and_bytes_grow_linearly_with_the_nodes() {
         assert!(frames.len() <= 3 * usize::from(count), "{traffic}");
         assert!(bytes <= 2000 * usize::from(count), "{traffic}");
     }
-}
-
-#[test]
-fn without_a_master_all_nodes_keep_their_leases_at_each_step_of_an_upgrade() {
-    for old_count in 1..5 {
-        run_without_master(5, old_count);
-    }
-
-    // Single answers are what release 0.2.0 sends: N(N+1) frames a second.
-    assert_eq!(run_without_master(5, 5).len(), 30);
 }

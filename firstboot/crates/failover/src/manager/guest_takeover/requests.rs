@@ -122,12 +122,8 @@ fn ensure_unreachable(manager: &FailoverManager, name: &str) -> Result<(ElectorV
 }
 
 /// Accepts the administrator's declaration that the node `name` is off. An error says what speaks
-/// against it. Earlier releases have `shown` no plan.
-pub(crate) fn accept_dead_node(
-    manager: &FailoverManager,
-    name: &str,
-    shown: Option<Plan>,
-) -> Result<()> {
+/// against it.
+pub(crate) fn accept_dead_node(manager: &FailoverManager, name: &str, shown: Plan) -> Result<()> {
     let (_, members) = ensure_unreachable(manager, name)?;
 
     let mut absences = lock(&manager.absences);
@@ -135,10 +131,7 @@ pub(crate) fn accept_dead_node(
     if members.nodes.contains_key(name) {
         taken_from::record(&manager.node.root, name)?;
     }
-    match shown {
-        Some(plan) => absences.shown_plans.insert(name.to_owned(), plan),
-        None => absences.shown_plans.remove(name),
-    };
+    absences.shown_plans.insert(name.to_owned(), shown);
     absences.declare_dead(name, clock::monotonic());
     // `cias remove` waits for this report, and must not find that of an earlier declaration.
     manager.update_report(|report| {

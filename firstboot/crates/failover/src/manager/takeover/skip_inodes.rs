@@ -118,7 +118,7 @@ mod tests {
 
         for (what, history, replicated_under, unheard_seconds, version, wanted) in [
             ("replicated", 3, Some(7), 4, (3, 7), false),
-            ("unpatched, or release 0.4.0", 3, None, 4, (3, 7), true),
+            ("unpatched", 3, None, 4, (3, 7), true),
             ("went on alone since", 3, Some(7), 4, (3, 8), true),
             ("promoted alone", 3, Some(7), 4, (100_003, 7), true),
             ("an earlier Master", 2, Some(7), 4, (3, 7), true),

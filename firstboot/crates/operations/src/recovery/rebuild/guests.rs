@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use anyhow::Result;
 use cias_cluster::peers::ClusterPeer;
-use cias_cluster::remote::OlderRelease;
 use cias_guests::restore::archive;
 use cias_guests::{Guest, GuestState, Intent, Inventory};
 use cias_host::system::System;
@@ -44,15 +43,7 @@ pub(super) fn plan_restores(
     let text = &mut restores.text;
     for peer in members {
         let name = &peer.name;
-        let plan = match local_node.request(peer, request::PlanRecovery(files_of(merged, name))) {
-            Err(error) if error.is::<OlderRelease>() => {
-                text.steps.push(format!(
-                    "{name} has an older version, and RESTORES any guest whose disk it misses"
-                ));
-                continue;
-            }
-            reply => reply?,
-        };
+        let plan = local_node.request(peer, request::PlanRecovery(files_of(merged, name)))?;
         for planned in plan.moves {
             text.steps.push(format!(
                 "guest {} is RESTORED on {name} from its newest archive, because it has lost {}",
@@ -137,7 +128,7 @@ pub(crate) struct Recovery {
 }
 
 /// Restores those of this node's guests whose disks are gone, and starts those that start at boot.
-/// The plan of an earlier release names no `shown_restores`, and allows them all. The report offers the
+/// The journal of an earlier release names no `shown_restores`, and allows them all. The report offers the
 /// `alternative` for a guest whose restore is not allowed.
 pub(crate) fn recover(
     local_node: &LocalNode,
@@ -156,7 +147,6 @@ pub(crate) fn recover(
     let plan = cias_guests::planner::plan(&own_guests.inventory, &Intent::Recover);
     let mut recovery = Recovery::default();
     let done = &mut recovery.done;
-    done.follow_ups = leftovers_of_earlier_release(local_node)?;
     for refusal in &plan.refusals {
         let line = format!("guest {} on {me}: {}", refusal.id, refusal.why());
         // What the restore lacks may be on a storage that is not mounted yet, so the command must
@@ -244,24 +234,4 @@ fn take_inventory(
         own_guests.inventory.guests.push(guest);
     }
     Ok(own_guests)
-}
-
-/// Earlier releases rename a configuration to `ID.conf.gone` for a restore, and never remove that.
-/// So it may as well be of a guest that was destroyed since.
-fn leftovers_of_earlier_release(local_node: &LocalNode) -> Result<Vec<String>> {
-    let root = local_node.root;
-    let mut lines = Vec::new();
-    for kind in GuestKind::ALL {
-        let directory = kind.config_dir(&local_node.identity.name);
-        for name in root.try_list_dir(&directory)? {
-            if let Some(id) = name
-                .strip_suffix(".conf.gone")
-                .and_then(|id| id.parse().ok())
-                && config::find_guest(root, id)?.is_none()
-            {
-                lines.push(format!("an earlier rebuild has left {directory}/{name}: delete it if guest {id} was destroyed, or rename it to {id}.conf"));
-            }
-        }
-    }
-    Ok(lines)
 }

@@ -11,7 +11,6 @@ use anyhow::{Context, Result};
 use cias_cluster::database;
 use cias_cluster::networks::links;
 use cias_cluster::peers::{self, ClusterPeer};
-use cias_cluster::remote::OlderRelease;
 use cias_cluster::voting::view::ElectorView;
 use cias_host::{files, outcome, parallel};
 use cias_notify::event;
@@ -238,15 +237,15 @@ fn execute(local_node: &LocalNode, journal: &mut RebuildJournal) -> Result<Opera
     };
 
     log::info!("each node sees to its services and guests");
-    let replies = parallel::parallel_map(&journal.members, MAX_PARALLEL_REQUESTS, |peer| {
-        if let Some(restores) = &journal.restores {
-            match local_node.request(peer, request::ResumeAsShown(restores.clone())) {
-                Err(error) if error.is::<OlderRelease>() => {}
-                reply => return reply,
-            }
-        }
-        local_node.request(peer, request::ResumeAfterRebuild)
-    });
+    let replies =
+        parallel::parallel_map(
+            &journal.members,
+            MAX_PARALLEL_REQUESTS,
+            |peer| match journal.restores.clone() {
+                Some(restores) => local_node.request(peer, request::ResumeAsShown(restores)),
+                None => local_node.request(peer, request::ResumeAfterRebuild),
+            },
+        );
     // A restore that has failed on one node must not keep the guests of the lost nodes down.
     let removals = journal
         .lost_nodes

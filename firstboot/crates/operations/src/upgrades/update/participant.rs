@@ -18,7 +18,6 @@ use cias_storage::moosefs::old_mount;
 use nix::fcntl::Flock;
 
 use super::safety;
-use crate::common::coordinator;
 use crate::common::local_node::{Confirmation, LocalNode, refused};
 use crate::common::report::OperationReport;
 use crate::common::request::{BootState, EvacuationOptions, UpdateStep};
@@ -49,18 +48,6 @@ fn acceptable_changes(local_node: &LocalNode) -> Result<Vec<PackageChange>> {
 
 pub(crate) fn execute(local_node: &LocalNode, step: UpdateStep) -> Result<OperationReport> {
     match step {
-        UpdateStep::PlanEvacuation => {
-            return execute(
-                local_node,
-                UpdateStep::PlanEvacuationWith(EvacuationOptions::default()),
-            );
-        }
-        UpdateStep::Evacuate => {
-            return execute(
-                local_node,
-                UpdateStep::EvacuateWith(EvacuationOptions::default()),
-            );
-        }
         UpdateStep::PlanEvacuationWith(options) => {
             return evacuate(local_node, options, Confirmation::DryRun);
         }
@@ -70,7 +57,6 @@ pub(crate) fn execute(local_node: &LocalNode, step: UpdateStep) -> Result<Operat
         UpdateStep::EndMaintenance => {
             return maintenance::end(local_node, None, Confirmation::AssumeYes);
         }
-        UpdateStep::CheckIdle => coordinator::require_idle(local_node)?,
         UpdateStep::CheckNoFindings => check_health(local_node, true)?,
         UpdateStep::CheckHealthy => check_health(local_node, false)?,
         UpdateStep::Download => apt::download(local_node.system)?,

@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use cias_cluster::peers;
-use cias_cluster::remote::OlderRelease;
 use cias_state::update::UpdateRecord;
 
 use super::rollout::UpdatedCluster;
@@ -28,19 +27,7 @@ impl UpdatedCluster for LocalNode<'_> {
     }
 
     fn execute(&self, node: &str, step: UpdateStep) -> Result<OperationReport> {
-        let peer = peers::find(self.root, node)?;
-        let reply = self.request(&peer, request::Update(step));
-        let older_step = match step {
-            UpdateStep::PlanEvacuationWith(_) => UpdateStep::PlanEvacuation,
-            UpdateStep::EvacuateWith(_) => UpdateStep::Evacuate,
-            _ => return reply,
-        };
-        match reply {
-            Err(error) if error.is::<OlderRelease>() => self
-                .request(&peer, request::Update(older_step))
-                .with_context(|| format!("{error}, which shuts no guest down")),
-            reply => reply,
-        }
+        self.request(&peers::find(self.root, node)?, request::Update(step))
     }
 
     fn wait_until_passed(&self, node: &str, check: UpdateStep) -> Result<()> {
