@@ -1,13 +1,6 @@
 //! Writes archives in the format `newc`, which the kernel unpacks into its first root file system.
-//! Layout: Linux `Documentation/early-userspace/buffer-format.txt`.
 
-use std::fmt::Write as _;
-
-/// File types of `st_mode`.
-const TYPE_FILE: u32 = 0o100_000;
-const TYPE_DIRECTORY: u32 = 0o040_000;
-const TYPE_CHAR_DEVICE: u32 = 0o020_000;
-const TYPE_SYMLINK: u32 = 0o120_000;
+use cpio::newc::{Builder, ModeFileType};
 
 /// Headers and contents begin at multiples of this.
 const ALIGNMENT: usize = 4;
@@ -15,33 +8,25 @@ const ALIGNMENT: usize = 4;
 pub(crate) const MAX_FILE_BYTES: u64 = u32::MAX as u64;
 
 pub(crate) fn directory(name: &str) -> Vec<u8> {
-    entry(name, TYPE_DIRECTORY | 0o755, 0, (0, 0))
+    header(entry(name, ModeFileType::Directory, 0o755), 0)
 }
 
-pub(crate) fn char_device(name: &str, numbers: (u32, u32)) -> Vec<u8> {
-    entry(name, TYPE_CHAR_DEVICE | 0o600, 0, numbers)
+pub(crate) fn char_device(name: &str, (major, minor): (u32, u32)) -> Vec<u8> {
+    let device = entry(name, ModeFileType::Char, 0o600);
+    header(device.rdev_major(major).rdev_minor(minor), 0)
 }
 
 /// The header of a file. The caller appends the content, and then [`padding`].
 pub(crate) fn file_header(name: &str, mode: u32, bytes: u64) -> Vec<u8> {
-    entry(name, TYPE_FILE | mode, bytes, (0, 0))
+    header(entry(name, ModeFileType::Regular, mode), bytes)
 }
 
 pub(crate) fn small_file(name: &str, mode: u32, content: &[u8]) -> Vec<u8> {
-    let mut out = file_header(name, mode, content.len() as u64);
-    out.extend(content);
-    out.extend(padding(content.len() as u64));
-    out
+    with_content(entry(name, ModeFileType::Regular, mode), content)
 }
 
 pub(crate) fn symlink(name: &str, target: &str) -> Vec<u8> {
-    let bytes = target.len() as u64;
-    [
-        &entry(name, TYPE_SYMLINK | 0o777, bytes, (0, 0)),
-        target.as_bytes(),
-        padding(bytes),
-    ]
-    .concat()
+    with_content(entry(name, ModeFileType::Symlink, 0o777), target.as_bytes())
 }
 
 /// The zeros that follow `bytes` of content.
@@ -52,39 +37,22 @@ pub(crate) fn padding(bytes: u64) -> &'static [u8] {
 
 /// The entry that ends an archive.
 pub(crate) fn trailer() -> Vec<u8> {
-    entry("TRAILER!!!", 0, 0, (0, 0))
+    cpio::newc::trailer(Vec::new()).expect("a Vec takes any write")
 }
 
-fn entry(name: &str, mode: u32, bytes: u64, (major, minor): (u32, u32)) -> Vec<u8> {
-    let name_bytes = name.len() as u64 + 1;
-    // Inode, mode, owner, group, links, date, length, device, device of the entry, length of the
-    // name, checksum.
-    let fields = [
-        0,
-        mode.into(),
-        0,
-        0,
-        1,
-        0,
-        bytes,
-        0,
-        0,
-        major.into(),
-        minor.into(),
-        name_bytes,
-        0,
-    ];
+fn entry(name: &str, kind: ModeFileType, mode: u32) -> Builder {
+    Builder::new(name).mode(mode).set_mode_file_type(kind)
+}
 
-    let mut header = String::from("070701");
-    for field in fields {
-        // Writing into a String cannot fail.
-        let _ = write!(header, "{field:08x}");
-    }
+fn header(entry: Builder, bytes: u64) -> Vec<u8> {
+    let bytes = u32::try_from(bytes).expect("a file has at most MAX_FILE_BYTES");
+    let writer = entry.write(Vec::new(), bytes);
+    writer.finish().expect("a Vec takes any write")
+}
 
-    header.push_str(name);
-    header.push('\0');
-    let end = padding(header.len() as u64);
-    [header.as_bytes(), end].concat()
+fn with_content(entry: Builder, content: &[u8]) -> Vec<u8> {
+    let bytes = content.len() as u64;
+    [&header(entry, bytes), content, padding(bytes)].concat()
 }
 
 #[cfg(test)]
@@ -93,6 +61,13 @@ mod tests {
     use std::process::{Command, Stdio};
 
     use super::*;
+
+    #[test]
+    fn an_entry_has_no_date_owner_or_inode_so_that_images_are_reproducible() {
+        let wanted = "070701000000000000a1ff0000000000000000000000010000000000000003\
+                      000000000000000000000000000000000000000300000000ab\0\0\0\0/cd\0";
+        assert_eq!(String::from_utf8(symlink("ab", "/cd")).unwrap(), wanted);
+    }
 
     #[test]
     fn another_program_reads_what_is_written() {

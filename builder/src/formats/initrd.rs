@@ -11,8 +11,8 @@ use super::unsupported::UnsupportedFormat;
 /// Largest unpacked segment; the rest of a larger one is not read.
 const MAX_SEGMENT_BYTES: u64 = 1 << 30;
 const MAX_INIT_BYTES: u64 = 1 << 20;
-/// Length of a newc header: magic and 13 numbers of 8 hex digits.
-const CPIO_HEADER_BYTES: usize = 110;
+/// A newc header with a name as long as the kernel allows.
+const MAX_CPIO_HEADER_BYTES: u64 = 112 + 4096;
 const BUFFER_BYTES: usize = 64 << 10;
 pub(crate) const ZSTD_MAGIC: [u8; 4] = [0x28, 0xB5, 0x2F, 0xFD];
 
@@ -135,76 +135,43 @@ fn skip_zstd_frame(input: &mut impl Read) -> Result<()> {
     }
 
     let has_checksum = flags & 4 != 0;
-    skip(input, if has_checksum { 4 } else { 0 })?;
-    Ok(())
+    skip(input, if has_checksum { 4 } else { 0 })
 }
 
 /// Reads one newc archive and the zeros that follow it, and returns its `/init`.
 fn scan_cpio(input: &mut impl BufRead, depth: ScanDepth) -> Result<Option<Vec<u8>>> {
-    let mut position = 0_u64;
     let mut init = None;
     loop {
-        let mut header = [0; CPIO_HEADER_BYTES];
-        input
-            .read_exact(&mut header)
-            .context("a cpio archive is cut off")?;
-        ensure!(
-            header.starts_with(b"070701") || header.starts_with(b"070702"),
-            "a cpio header is broken"
-        );
-        let hex_field = |index: usize| {
-            let digits = std::str::from_utf8(&header[6 + index * 8..14 + index * 8]).ok();
-            digits
-                .and_then(|digits| u64::from_str_radix(digits, 16).ok())
-                .context("a cpio number is broken")
-        };
-        let size = hex_field(6)?;
-        let name_length = hex_field(11)?;
-        ensure!(name_length <= 4096, "a cpio name has {name_length} bytes");
-
-        position += CPIO_HEADER_BYTES as u64 + name_length;
-        let mut name = vec![0; usize::try_from(name_length)?];
-        input
-            .read_exact(&mut name)
-            .context("a cpio archive is cut off")?;
-        position += skip(input, padding(position))?;
-        let name = name.strip_suffix(&[0]).unwrap_or(&name);
-
-        if name == b"TRAILER!!!" {
+        let header = cpio::NewcReader::new(input.take(MAX_CPIO_HEADER_BYTES));
+        let header = header.context("a cpio header is broken or cut off")?;
+        let entry = header.entry();
+        if entry.is_trailer() {
             // A decoder must be read to its end, so that the caller finds the start of the next
             // segment.
             skip_zeros(input)?;
             return Ok(init);
         }
-        if matches!(name, b"init" | b"/init" | b"./init") && size <= MAX_INIT_BYTES {
-            let mut content = Vec::new();
-            input
-                .by_ref()
-                .take(size)
-                .read_to_end(&mut content)
-                .context("reading /init")?;
-            ensure!(content.len() as u64 == size, "a cpio archive is cut off");
+
+        let size = u64::from(entry.file_size());
+        if matches!(entry.name(), "init" | "/init" | "./init") && size <= MAX_INIT_BYTES {
+            let mut content = vec![0; usize::try_from(size)?];
+            input.read_exact(&mut content).context("reading /init")?;
             if depth == ScanDepth::UpToInit {
                 return Ok(Some(content));
             }
-            position += size;
             init = Some(content);
         } else {
-            position += skip(input, size)?;
+            skip(input, size)?;
         }
-        position += skip(input, padding(position))?;
+        skip(input, super::cpio::padding(size).len() as u64)?;
     }
 }
 
-fn padding(position: u64) -> u64 {
-    (4 - position % 4) % 4
-}
-
-fn skip(input: &mut impl Read, bytes: u64) -> Result<u64> {
+fn skip(input: &mut impl Read, bytes: u64) -> Result<()> {
     let skipped = std::io::copy(&mut input.take(bytes), &mut std::io::sink())
         .context("reading a cpio archive")?;
     ensure!(skipped == bytes, "a cpio archive is cut off");
-    Ok(bytes)
+    Ok(())
 }
 
 fn skip_zeros(input: &mut impl BufRead) -> Result<()> {
@@ -225,33 +192,14 @@ mod tests {
     use ruzstd::encoding::{CompressionLevel, compress_to_vec};
 
     use super::*;
+    use crate::formats::cpio::{small_file, trailer};
 
     fn scan(bytes: &[u8]) -> Result<InitrdContents> {
         super::scan(std::io::Cursor::new(bytes), ScanDepth::Whole)
     }
 
     fn cpio(name: &str, data: &[u8]) -> Vec<u8> {
-        let mut archive = Vec::new();
-        for (name, data) in [(name, data), ("TRAILER!!!", b"")] {
-            let mut header = "070701".to_owned();
-            for index in 0..13 {
-                let value = if index == 6 {
-                    data.len()
-                } else if index == 11 {
-                    name.len() + 1
-                } else {
-                    0
-                };
-                header = format!("{header}{value:08x}");
-            }
-            archive.extend_from_slice(header.as_bytes());
-            archive.extend_from_slice(name.as_bytes());
-            archive.push(0);
-            archive.resize(archive.len().next_multiple_of(4), 0);
-            archive.extend_from_slice(data);
-            archive.resize(archive.len().next_multiple_of(4), 0);
-        }
-        archive
+        [small_file(name, 0o755, data), trailer()].concat()
     }
 
     fn gzip(bytes: &[u8]) -> Vec<u8> {

@@ -59,7 +59,7 @@ impl<'a> BaseSystem<'a> {
         if let Self::Squashfs(root) = self {
             // A directory matters only where it has an owner with whom a link could clash.
             for path in found.owners.keys() {
-                if matches!(root.kind(path)?, Some(NodeKind::Directory)) {
+                if root.kind(path) == Some(NodeKind::Directory) {
                     found.directories.insert(path.clone());
                 }
             }
@@ -90,7 +90,7 @@ impl<'a> BaseSystem<'a> {
     pub(crate) fn debian_mirror(&self, suite: &str) -> Result<Option<String>> {
         let mut paths = vec!["/etc/apt/sources.list".to_owned()];
         if let Self::Squashfs(root) = self {
-            let names = root.list(APT_SOURCES_DIR)?;
+            let names = root.list(APT_SOURCES_DIR);
             paths.extend(names.iter().map(|name| format!("{APT_SOURCES_DIR}/{name}")));
         }
 
@@ -107,7 +107,7 @@ impl<'a> BaseSystem<'a> {
 
 /// Visits dpkg's diversions and its list of files of each package.
 fn visit_dpkg_records(root: &Squashfs, visit: &mut EntryVisitor<'_>) -> Result<()> {
-    let names = root.list(DPKG_INFO_DIR)?;
+    let names = root.list(DPKG_INFO_DIR);
     let lists = names
         .iter()
         .filter(|name| name.rsplit('.').next() == Some("list"))

@@ -19,15 +19,12 @@ const ERROR_FUNCTION: &str = "debugsh_err_reboot";
 /// Makes the archive from the text of Proxmox's `/init`.
 pub(crate) fn make(stock_init: &str, node_program: &[u8]) -> Result<Vec<u8>> {
     let init = with_our_lines(stock_init)?;
-    let program_bytes = node_program.len() as u64;
-    let parts: [&[u8]; 7] = [
-        &cpio::small_file("init", 0o755, init.as_bytes()),
-        &cpio::directory("cias"),
-        &cpio::small_file("cias/proxmox-auto-installer", 0o755, WRAPPER.as_bytes()),
-        &cpio::file_header("cias/cias-firstboot", 0o755, program_bytes),
-        node_program,
-        cpio::padding(program_bytes),
-        &cpio::trailer(),
+    let parts = [
+        cpio::small_file("init", 0o755, init.as_bytes()),
+        cpio::directory("cias"),
+        cpio::small_file("cias/proxmox-auto-installer", 0o755, WRAPPER.as_bytes()),
+        cpio::small_file("cias/cias-firstboot", 0o755, node_program),
+        cpio::trailer(),
     ];
     Ok(parts.concat())
 }

@@ -14,6 +14,8 @@ use std::time::{Duration, SystemTime};
 use anyhow::{Context, Result, anyhow};
 use cias_host::outcome::ErrorClass;
 use cias_host::runner::{Command, Runner};
+use jiff::civil::DateTime;
+use jiff::tz::Offset;
 
 use crate::formats::iso9660::{IsoImage, VolumeInfo};
 use crate::formats::mbr::UsbBoot;
@@ -80,28 +82,9 @@ fn parse_volume_date(digits: &str) -> Option<u64> {
         return None;
     }
 
-    let field = |from: usize, to: usize| digits[from..to].parse::<u64>().ok();
-    let year = field(0, 4)?;
-    let month = field(4, 6)?;
-    let day = field(6, 8)?;
-    let hour = field(8, 10)?;
-    let minute = field(10, 12)?;
-    let second = field(12, 14)?;
-
-    let is_valid_date =
-        (1970..=2105).contains(&year) && (1..=12).contains(&month) && (1..=31).contains(&day);
-    if !is_valid_date || hour > 23 || minute > 59 || second > 59 {
-        return None;
-    }
-
-    // Days since 1970-01-01 with the year starting in March, so that the leap day comes last.
-    let (y, m) = if month > 2 {
-        (year, month - 3)
-    } else {
-        (year - 1, month + 9)
-    };
-    let days = 365 * y + y / 4 - y / 100 + y / 400 + (153 * m + 2) / 5 + day - 1;
-    Some((days - 719_468) * 86_400 + hour * 3600 + minute * 60 + second)
+    let time = DateTime::strptime("%Y%m%d%H%M%S", &digits[..14]).ok();
+    let time = time.filter(|time| time.year() <= 2105)?;
+    u64::try_from(Offset::UTC.to_timestamp(time).ok()?.as_second()).ok()
 }
 
 /// The name and version of xorriso; fails if it is not installed.
@@ -324,6 +307,8 @@ mod tests {
             ("2000030100000000", Some(951_868_800)),
             ("0000000000000000", None),
             ("2014131000000000", None),
+            ("1969123123595900", None),
+            ("2106010100000000", None),
             ("20140310", None),
         ];
         for (text, wanted) in table {

@@ -1,8 +1,11 @@
-//! Unpacks the blocks of a squashfs.
+//! Unpacks the blocks of a squashfs for `backhand`, whose own xz and zstd are written in C.
 
-use std::io::Read;
+use std::io::{self, Read};
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
+use backhand::compression::CompressionAction;
+use backhand::{BackhandError, FilesystemCompressor, MAX_BLOCK_SIZE};
 use ruzstd::decoding::StreamingDecoder;
 
 use crate::formats::unsupported::UnsupportedFormat;
@@ -13,6 +16,59 @@ const XZ_STREAM_HEADER_BYTES: usize = 12;
 const MAX_XZ_TAIL_BYTES: usize = 80;
 /// No block is larger than 1 MiB, but a compressor may name a larger window than it uses.
 const MAX_ZSTD_WINDOW_BYTES: u64 = 8 << 20;
+/// `backhand` keeps all tables and fragments that it has unpacked, so their sum needs a limit.
+const MAX_UNPACKED_BYTES: usize = 256 << 20;
+
+/// Unpacks the blocks of one file system.
+pub(super) struct Unpacker {
+    pub(super) compressor: Compressor,
+    pub(super) unpacked_bytes: AtomicUsize,
+}
+
+impl Unpacker {
+    fn unpack(&self, packed: &[u8]) -> Result<Vec<u8>> {
+        let plain = self.compressor.unpack(packed, MAX_BLOCK_SIZE as usize)?;
+        let before = self
+            .unpacked_bytes
+            .fetch_add(plain.len(), Ordering::Relaxed);
+        ensure!(
+            before <= MAX_UNPACKED_BYTES,
+            "it unpacks to more than the {MAX_UNPACKED_BYTES} bytes that make sense"
+        );
+        Ok(plain)
+    }
+}
+
+impl CompressionAction for Unpacker {
+    type Error = BackhandError;
+    type Compressor = backhand::compression::Compressor;
+    type FilesystemCompressor = FilesystemCompressor;
+    type SuperBlock = backhand::SuperBlock;
+
+    fn decompress(
+        &self,
+        packed: &[u8],
+        out: &mut Vec<u8>,
+        _: Self::Compressor,
+    ) -> Result<(), BackhandError> {
+        // Only this box can be downcast to an `UnsupportedFormat` again.
+        let boxed = anyhow::Error::reallocate_into_boxed_dyn_error_without_backtrace;
+        *out = self
+            .unpack(packed)
+            .map_err(boxed)
+            .map_err(io::Error::other)?;
+        Ok(())
+    }
+
+    fn compress(
+        &self,
+        _: &[u8],
+        _: FilesystemCompressor,
+        _: u32,
+    ) -> Result<Vec<u8>, BackhandError> {
+        Err(BackhandError::MissingCompressor)
+    }
+}
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Compressor {

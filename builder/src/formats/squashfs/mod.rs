@@ -1,22 +1,21 @@
-//! A small reader of squashfs 4.0: finds a path, lists a directory, and reads a small file.
-//!
-//! Only the blocks on the way are unpacked, so the size of the file system does not matter. Images
-//! are untrusted: every length is bounded before memory is allocated. Layout: Linux
-//! `Documentation/filesystems/squashfs.rst` and `fs/squashfs/squashfs_fs.h`.
+//! Reads a squashfs 4.0 with `backhand`: finds a path, lists a directory, and reads a small file.
 
-mod blocks;
 mod compression;
-mod inode;
+mod superblock;
 #[cfg(test)]
 mod tests;
 
-use anyhow::{Context, Result, ensure};
-use blocks::BlockReader;
-pub(crate) use blocks::Superblock;
-use cias_host::outcome::ErrorClass;
-use inode::Inode;
+use std::io::{self, BufReader, Read};
+use std::path::Path;
 
-use crate::formats::iso9660::{EntryKind, IsoImage};
+use anyhow::{Context, Result, anyhow, ensure};
+use backhand::kind::Kind;
+use backhand::{BackhandError, FilesystemReader, InnerNode, Node, SquashfsFileReader};
+use cias_host::outcome::ErrorClass;
+use compression::{Compressor, Unpacker};
+pub(crate) use superblock::Superblock;
+
+use crate::formats::iso9660::{EntryKind, IsoEntry, IsoImage};
 use crate::formats::unsupported::UnsupportedFormat;
 
 /// A path that needs more links than this counts as a loop.
@@ -35,110 +34,145 @@ pub enum NodeKind {
 pub struct Squashfs<'a> {
     /// The path of the file on the ISO.
     name: &'a str,
-    blocks: BlockReader<'a>,
+    compressor: Compressor,
+    files: FilesystemReader<'a>,
 }
 
 impl<'a> Squashfs<'a> {
-    /// Opens the squashfs at `path` on `image`.
+    /// Opens the squashfs at `path` on `image`, and reads all its directories.
     pub fn on_iso(image: &'a IsoImage, path: &str) -> Result<Self> {
         let entry = image
             .resolve(path)
             .filter(|entry| entry.kind == EntryKind::File && entry.zisofs.is_none())
             .ok_or_else(|| ErrorClass::BadInput.error(format!("the image has no {path}")))?;
-        let blocks = BlockReader::open(image.stored_bytes(entry), entry.size())
-            .map_err(|error| unreadable_error(path, &error))?;
+        Self::open(image, entry).map_err(|error| unreadable_error(path, &error))
+    }
+
+    fn open(image: &'a IsoImage, entry: &'a IsoEntry) -> Result<Self> {
+        let superblock = Superblock::read(image.stored_bytes(entry), entry.size())?;
+        // `backhand` takes only an unpacker that lives forever.
+        let kind = Kind::new_v4(Box::leak(Box::new(Unpacker {
+            compressor: superblock.compressor,
+            unpacked_bytes: 0.into(),
+        })));
+        let content = BufReader::new(image.stored_bytes(entry));
+        let files = FilesystemReader::from_reader_with_offset_and_kind(content, 0, kind)
+            .map_err(explain)?;
+
+        // `backhand` ends a directory at a damaged entry, and reports nothing.
+        ensure!(
+            files.root.nodes.len() >= superblock.inode_count,
+            "a directory is damaged"
+        );
         Ok(Self {
             name: &entry.path,
-            blocks,
+            compressor: superblock.compressor,
+            files,
         })
     }
 
     /// The name of the compressor.
     pub fn compressor(&self) -> &'static str {
-        self.blocks.superblock.compressor.name()
+        self.compressor.name()
     }
 
     /// What `path` leads to, if anything.
-    pub fn kind(&self, path: &str) -> Result<Option<NodeKind>> {
-        self.visit(path, |inode| {
-            Ok(match inode {
-                Inode::Directory(_) => NodeKind::Directory,
-                Inode::File(_) => NodeKind::File,
-                Inode::Link(_) | Inode::Special => NodeKind::Other,
-            })
+    pub fn kind(&self, path: &str) -> Option<NodeKind> {
+        Some(match self.resolve(path)?.inner {
+            InnerNode::Dir(_) => NodeKind::Directory,
+            InnerNode::File(_) => NodeKind::File,
+            _ => NodeKind::Other,
         })
     }
 
     /// The names in `directory`, in their order. Empty if there is no such directory.
-    pub fn list(&self, directory: &str) -> Result<Vec<String>> {
-        let entries = self.visit(directory, |inode| match inode {
-            Inode::Directory(directory) => directory.entries(&self.blocks),
-            _ => Ok(Vec::new()),
-        })?;
-        let names = entries.into_iter().flatten().map(|entry| entry.name);
-        Ok(names.collect())
+    pub fn list(&self, directory: &str) -> Vec<String> {
+        let Some(directory) = self.resolve(directory) else {
+            return Vec::new();
+        };
+        let paths = self.files.files().map(|node| &node.fullpath);
+        paths
+            .filter(|path| path.parent() == Some(&directory.fullpath))
+            .filter_map(|path| Some(path.file_name()?.to_string_lossy().into_owned()))
+            .collect()
     }
 
     /// The content of the regular file at `path`, if there is one. More than `limit` bytes are an
     /// error.
     pub fn read(&self, path: &str, limit: u64) -> Result<Option<Vec<u8>>> {
-        let content = self.visit(path, |inode| {
-            let Inode::File(file) = inode else {
-                return Ok(None);
-            };
-            ensure!(
-                file.size <= limit,
-                "it has {} bytes, more than the {limit} that make sense",
-                file.size
-            );
-            file.read(&self.blocks).map(Some)
-        })?;
-        Ok(content.flatten())
-    }
-
-    /// Passes the inode at `path` to `read`. An error names the squashfs and the path.
-    fn visit<T>(&self, path: &str, read: impl FnOnce(Inode) -> Result<T>) -> Result<Option<T>> {
-        self.resolve(path)
-            .and_then(|inode| inode.map(read).transpose())
+        let Some(InnerNode::File(file)) = self.resolve(path).map(|node| &node.inner) else {
+            return Ok(None);
+        };
+        self.read_file(file, limit)
             .with_context(|| format!("reading {path}"))
             .map_err(|error| unreadable_error(self.name, &error))
+            .map(Some)
     }
 
-    fn resolve(&self, path: &str) -> Result<Option<Inode>> {
-        let root = Inode::read(&self.blocks, self.blocks.superblock.root_inode)?;
-        let mut trail = vec![root];
+    fn read_file(&self, file: &SquashfsFileReader, limit: u64) -> Result<Vec<u8>> {
+        let size = file.file_len();
+        ensure!(
+            size as u64 <= limit,
+            "it has {size} bytes, more than the {limit} that make sense"
+        );
+        let mut reader = self.files.file(file).reader_checked().map_err(explain)?;
+        let mut content = vec![0; size];
+        reader.read_exact(&mut content).map_err(recover_cause)?;
+        Ok(content)
+    }
+
+    fn resolve(&self, path: &str) -> Option<&Node<SquashfsFileReader>> {
+        let mut found = self.files.root.root();
         let mut pending: Vec<String> = path.split('/').rev().map(str::to_owned).collect();
         let mut links = 0;
 
         while let Some(name) = pending.pop() {
-            let Some(Inode::Directory(directory)) = trail.last() else {
-                return Ok(None);
+            let InnerNode::Dir(_) = found.inner else {
+                return None;
             };
-            if name.is_empty() || name == "." {
-                continue;
-            }
-            if name == ".." {
-                trail.truncate((trail.len() - 1).max(1));
-                continue;
-            }
-
-            let entries = directory.entries(&self.blocks)?;
-            let Some(entry) = entries.iter().find(|entry| entry.name == name) else {
-                return Ok(None);
+            let directory = &found.fullpath;
+            let next = match name.as_str() {
+                "" | "." => continue,
+                ".." => self.node_at(directory.parent().unwrap_or(directory))?,
+                name => self.node_at(&directory.join(name))?,
             };
-            match Inode::read(&self.blocks, entry.inode)? {
-                Inode::Link(_) if links == MAX_LINKS => return Ok(None),
-                Inode::Link(target) => {
+            match &next.inner {
+                InnerNode::Symlink(_) if links == MAX_LINKS => return None,
+                InnerNode::Symlink(symlink) => {
                     links += 1;
-                    if target.starts_with('/') {
-                        trail.truncate(1);
+                    if symlink.link.has_root() {
+                        found = self.files.root.root();
                     }
+                    let target = symlink.link.to_string_lossy();
                     pending.extend(target.split('/').rev().map(str::to_owned));
                 }
-                inode => trail.push(inode),
+                _ => found = next,
             }
         }
-        Ok(trail.pop())
+        Some(found)
+    }
+
+    /// The node at a path without links. `backhand` sorts the nodes by their paths.
+    fn node_at(&self, path: &Path) -> Option<&Node<SquashfsFileReader>> {
+        let nodes = &self.files.root.nodes;
+        let index = nodes.binary_search_by_key(&path, |node| &node.fullpath);
+        nodes.get(index.ok()?)
+    }
+}
+
+/// The errors of `backhand` have no text without a feature that brings in `tracing`.
+fn explain(error: BackhandError) -> anyhow::Error {
+    match error {
+        BackhandError::StdIo(error) => recover_cause(error),
+        _ => anyhow!("one of its tables is damaged"),
+    }
+}
+
+/// Takes an [`UnsupportedFormat`] of the [`Unpacker`] out of the error that has carried it.
+fn recover_cause(error: io::Error) -> anyhow::Error {
+    match error.downcast::<UnsupportedFormat>() {
+        Ok(format) => format.into(),
+        Err(error) => error.into(),
     }
 }
 

@@ -5,6 +5,8 @@ use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::process::Command;
 
+use backhand::compression::CompressionAction;
+
 use super::*;
 
 const SQUASHFS: &str = "/a.squashfs";
@@ -86,14 +88,14 @@ fn files_links_and_directories_are_read_with_each_compressor() {
             assert_eq!(read(path), None, "{path}");
         }
 
-        let names = squashfs.list("/many").unwrap();
+        let names = squashfs.list("/many");
         assert_eq!(names.len(), many);
         let last = read(&format!("/many/{}", names[many - 1])).unwrap();
         assert_eq!(last, format!("{:04}", many - 1).repeat(600).into_bytes());
-        assert_eq!(squashfs.list("/sbin").unwrap(), ["mixed"]);
-        assert_eq!(squashfs.list("/empty").unwrap(), [""; 0]);
-        assert_eq!(squashfs.kind("/sbin").unwrap(), Some(NodeKind::Directory));
-        assert_eq!(squashfs.kind("/usr/up").unwrap(), Some(NodeKind::File));
+        assert_eq!(squashfs.list("/sbin"), ["mixed"]);
+        assert_eq!(squashfs.list("/empty"), [""; 0]);
+        assert_eq!(squashfs.kind("/sbin"), Some(NodeKind::Directory));
+        assert_eq!(squashfs.kind("/usr/up"), Some(NodeKind::File));
 
         let error = squashfs.read("/sbin/mixed", 100).unwrap_err();
         assert!(error.to_string().contains("more than the 100"), "{error}");
@@ -109,12 +111,20 @@ fn another_compressor_is_named() {
     assert!(error.to_string().ends_with(wanted), "{error}");
 }
 
+/// Unpacks a block as `backhand` does, after `unpacked_bytes` of other blocks.
+fn unpack_xz(packed: &[u8], unpacked_bytes: usize) -> Result<()> {
+    let unpacker = Unpacker {
+        compressor: Compressor::Xz,
+        unpacked_bytes: unpacked_bytes.into(),
+    };
+    let xz = backhand::compression::Compressor::Xz;
+    let result = unpacker.decompress(packed, &mut Vec::new(), xz);
+    result.map_err(explain)
+}
+
 #[test]
 fn a_filter_of_xz_is_our_limit_but_a_changed_flag_is_damage() {
-    let is_our_limit = |packed: &[u8]| {
-        let error = compression::Compressor::Xz.unpack(packed, 1 << 20);
-        error.unwrap_err().is::<UnsupportedFormat>()
-    };
+    let is_our_limit = |packed: &[u8]| unpack_xz(packed, 0).unwrap_err().is::<UnsupportedFormat>();
     let mut xz = Command::new("sh");
     xz.args(["-c", "echo text | xz --check=crc32 --x86 --lzma2=dict=4k"]);
     assert!(is_our_limit(&xz.output().unwrap().stdout));
@@ -135,14 +145,40 @@ fn a_block_that_unpacks_to_too_much_is_refused() {
 }
 
 #[test]
+fn a_file_system_that_unpacks_to_too_much_is_refused() {
+    let mut packed = Vec::new();
+    lzma_rs::xz_compress(&mut &b"text"[..], &mut packed).unwrap();
+    unpack_xz(&packed, 0).unwrap();
+    let error = unpack_xz(&packed, 1 << 30).unwrap_err();
+    assert!(error.to_string().contains("unpacks to more"), "{error}");
+}
+
+#[test]
+fn a_damaged_directory_is_not_taken_for_a_short_one() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut iso = iso_with_squashfs(directory.path(), 1, &["-noI"]);
+    let name = iso.windows(8).position(|bytes| bytes == b"a-rather");
+    // The type of an entry and the length of its name come before the name.
+    iso[name.unwrap() - 4] = 0xff;
+
+    let image = IsoImage::from_source(Box::new(iso)).unwrap();
+    let error = Squashfs::on_iso(&image, SQUASHFS)
+        .err()
+        .unwrap()
+        .to_string();
+    assert!(error.contains("a directory is damaged"), "{error}");
+}
+
+#[test]
 fn a_changed_byte_of_metadata_gives_an_answer_or_bad_input() {
     let directory = tempfile::tempdir().unwrap();
     let iso = iso_with_squashfs(directory.path(), 1, &["-noI"]);
     let start = iso.windows(4).position(|bytes| bytes == b"hsqs").unwrap();
     let superblock = Superblock::read(&iso[start..], u64::MAX).unwrap();
+    let inode_table = u64::from_le_bytes(*iso[start + 64..].first_chunk().unwrap());
 
     let mut refusals = 0;
-    for at in (0..96).chain(superblock.inode_table..superblock.used_bytes) {
+    for at in (0..96).chain(inode_table..superblock.used_bytes) {
         let mut changed = iso.clone();
         changed[start + usize::try_from(at).unwrap()] ^= 0xff;
         let image = IsoImage::from_source(Box::new(changed)).unwrap();

@@ -44,7 +44,7 @@ pub(super) fn probe_programs(image: &IsoImage) -> Result<Verdict> {
     let root = Squashfs::on_iso(image, INSTALLER_SQUASHFS)?;
     for program in REQUIRED_PROGRAMS {
         ensure!(
-            root.kind(&format!("/usr/bin/{program}"))? == Some(NodeKind::File),
+            root.kind(&format!("/usr/bin/{program}")) == Some(NodeKind::File),
             "found no /usr/bin/{program} in {INSTALLER_SQUASHFS}"
         );
     }

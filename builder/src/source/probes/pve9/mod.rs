@@ -65,7 +65,7 @@ fn probe_squashfs_files(image: &IsoImage) -> Result<Verdict> {
     let base = Squashfs::on_iso(image, BASE_SQUASHFS)?;
     let installer = Squashfs::on_iso(image, INSTALLER_SQUASHFS)?;
     ensure!(
-        base.kind(DPKG_STATUS)? == Some(NodeKind::File),
+        base.kind(DPKG_STATUS) == Some(NodeKind::File),
         "found no {DPKG_STATUS} in {BASE_SQUASHFS}"
     );
 

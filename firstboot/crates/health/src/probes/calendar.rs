@@ -5,6 +5,8 @@ use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
 use cias_host::clock;
+use jiff::Timestamp;
+use jiff::tz::Offset;
 
 const DAY_SECONDS: u64 = 86_400;
 
@@ -99,16 +101,16 @@ impl Schedule {
     }
 
     fn is_due_on(&self, day: u64) -> bool {
-        let date = format_local_time(day * DAY_SECONDS);
-        let has = |values: &BTreeSet<u64>, digits: &str| {
-            digits.parse().is_ok_and(|value| values.contains(&value))
+        let Ok(start) = Timestamp::try_from(clock::from_unix(day * DAY_SECONDS)) else {
+            return false;
         };
-        let is_day = has(&self.days, &date[8..10]);
-        // 1970 began on a Thursday.
-        let is_weekday = self.weekdays.contains(&((day + 4) % 7));
+        let date = Offset::UTC.to_datetime(start).date();
+        let has = |values: &BTreeSet<u64>, value: i8| values.contains(&value.unsigned_abs().into());
+        let is_day = has(&self.days, date.day());
+        let is_weekday = has(&self.weekdays, date.weekday().to_sunday_zero_offset());
 
         let is_either = self.takes_either_day && (is_day || is_weekday);
-        has(&self.months, &date[5..7]) && (is_either || (is_day && is_weekday))
+        has(&self.months, date.month()) && (is_either || (is_day && is_weekday))
     }
 }
 
