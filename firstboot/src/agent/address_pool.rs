@@ -7,7 +7,8 @@ use std::net::Ipv4Addr;
 use anyhow::Result;
 use cias_cluster::address_conflict::AddressHolders;
 use cias_election::founder::MachineId;
-use cias_election::founder::ledger::{ADDRESS_IN_USE_REMEDY, IdentityPool, Ledger};
+use cias_election::founder::ledger::{IdentityPool, Ledger};
+use cias_election::founder::refusal::ADDRESS_IN_USE_REMEDY;
 use cias_host::outcome::ErrorClass;
 use cias_site::{HardwareId, NodeIdentity, Site};
 

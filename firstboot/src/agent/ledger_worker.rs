@@ -15,6 +15,7 @@ use cias_election::founder::MachineId;
 use cias_election::founder::frame::{IdentityOffer, IdentityRefusal, MAX_HOST_KEY_LENGTH};
 use cias_election::founder::ledger::{ClaimStatus, Ledger, LedgerEntry, LedgerState};
 use cias_election::founder::output::PendingRequest;
+use cias_election::founder::refusal::{REJOIN_INVITATION, version_refusal};
 use cias_host::files::NO_QUORUM_MESSAGE;
 use cias_host::interfaces;
 use cias_host::logging::record_error;
@@ -30,7 +31,6 @@ use cias_state::role::MasterRole;
 use cias_state::{journal, pause};
 
 use super::address_pool::ProbedPool;
-use super::other_platform;
 
 /// Further requests are dropped, and those servers ask again.
 const MAX_PENDING_REQUESTS: usize = 4096;
@@ -241,7 +241,7 @@ impl LedgerWorker {
         if is_accepted || request.held_address.is_some() {
             return Ok(());
         }
-        let reason = other_platform::version_refusal(&request.release, &self.release);
+        let reason = version_refusal(&request.release, &self.release);
         Err(Denial::temporary(reason))
     }
 
@@ -515,8 +515,7 @@ impl LedgerWorker {
             ClaimStatus::Valid(identity) => return Ok(identity.clone()),
             ClaimStatus::Retired if returning::is_allowed(&self.root, server)? => {
                 Denial::permanent(format!(
-                    "the node with {address} was removed: {}",
-                    returning::REJOIN_INVITATION
+                    "the node with {address} was removed: {REJOIN_INVITATION}"
                 ))
             }
             ClaimStatus::Retired => Denial::permanent(format!(

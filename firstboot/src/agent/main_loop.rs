@@ -71,6 +71,7 @@ pub(super) struct AgentParts {
     pub(crate) vip: VipState,
 }
 
+#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 pub(super) struct Agent<'a> {
     root: &'a Sysroot,
     site: Site,
@@ -101,6 +102,8 @@ pub(super) struct Agent<'a> {
     lone_examination: giving_way::LoneExamination,
     /// When `cias run` is to be tried again.
     retry_at: Option<Duration>,
+    /// The outcome in the status is that of a `cias run` that has failed or waits.
+    is_run_unfinished: bool,
     /// The journal was unfinished after the run whose failure or wait is being reported.
     has_run_left_work: bool,
     backoff: Backoff,
@@ -190,6 +193,7 @@ impl<'a> Agent<'a> {
             pending_yield: None,
             lone_examination: giving_way::LoneExamination::default(),
             retry_at: None,
+            is_run_unfinished: false,
             has_run_left_work: false,
             backoff: Backoff::default(),
             vip: parts.vip,

@@ -5,6 +5,7 @@
 //! other. It learns of the difference when a Master refuses it.
 
 use anyhow::Result;
+use cias_election::founder::refusal::RefusalCause;
 use cias_host::files;
 use cias_host::system::Sysroot;
 use cias_platform::cluster::is_same_series;
@@ -12,26 +13,14 @@ use cias_platform::cluster::is_same_series;
 /// Holds the Master's version of Proxmox VE.
 const OTHER_PLATFORM_MARKER: &str = "/var/lib/cias/other-platform";
 
-const REFUSAL_START: &str = "this server has Proxmox VE \"";
-const REFUSAL_MIDDLE: &str = "\", wanted \"";
-const REFUSAL_END: &str = "\" as the Master has: install it from the same image";
-
-/// The Master's refusal of a server's version. The Masters of all releases use this text, and the
-/// frame has no other sign of the reason, so it is part of the wire format.
-pub(super) fn version_refusal(server: &str, master: &str) -> String {
-    let [server, master] = [server, master].map(str::escape_debug);
-    format!("{REFUSAL_START}{server}{REFUSAL_MIDDLE}{master}{REFUSAL_END}")
-}
-
 /// The Master's version, if it has refused this server for being of another series.
-pub(super) fn master_version_in(refusal: &str) -> Option<&str> {
-    let (own, master) = refusal
-        .strip_prefix(REFUSAL_START)?
-        .strip_suffix(REFUSAL_END)?
-        .split_once(REFUSAL_MIDDLE)?;
+pub(super) fn master_version_in(cause: &RefusalCause) -> Option<&str> {
+    let RefusalCause::OtherVersion { server, master } = cause else {
+        return None;
+    };
     // A version is empty while pve-manager is being upgraded.
-    let are_known = !own.is_empty() && !master.is_empty();
-    (are_known && !is_same_series(own, master)).then_some(master)
+    let are_known = !server.is_empty() && !master.is_empty();
+    (are_known && !is_same_series(server, master)).then_some(master)
 }
 
 pub(super) fn record(root: &Sysroot, master_version: &str) -> Result<()> {
@@ -56,14 +45,12 @@ pub(super) fn obstacle(master_version: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use cias_election::founder::refusal::version_refusal;
+
     use super::*;
 
     #[test]
-    fn the_refusal_has_its_released_text_and_only_another_series_counts() {
-        let released = "this server has Proxmox VE \"9.2.3\", wanted \"3.2-4\" as the Master has: \
-                        install it from the same image";
-        assert_eq!(version_refusal("9.2.3", "3.2-4"), released);
-
+    fn only_another_series_counts() {
         for (own, master, is_other) in [
             ("9.2.3", "3.2-4", true),
             ("3.2-4", "9.0.3", true),
@@ -71,9 +58,9 @@ mod tests {
             ("9.2.3", "", false),
             ("", "9.2.3", false),
         ] {
-            let refusal = version_refusal(own, master);
-            assert_eq!(master_version_in(&refusal), is_other.then_some(master));
+            let cause = RefusalCause::of(&version_refusal(own, master));
+            assert_eq!(master_version_in(&cause), is_other.then_some(master));
         }
-        assert_eq!(master_version_in("all addresses are in use"), None);
+        assert_eq!(master_version_in(&RefusalCause::Other), None);
     }
 }

@@ -15,9 +15,6 @@ use serde::de::DeserializeOwned;
 
 use crate::peers::{ClusterPeer, PEER_KNOWN_HOSTS};
 
-/// What the error of [`call`] says if the request has had no reply.
-pub const NO_ANSWER: &str = "does not answer";
-
 /// An ssh login as root on a member. The caller adds the command.
 pub fn ssh_command(system: &System, peer: &ClusterPeer) -> Result<Command> {
     let bind_address = format!(
@@ -75,8 +72,11 @@ pub fn call<T: DeserializeOwned>(
         return reply.map_err(|error| error.into_error_from(name));
     }
 
-    let unreachable =
-        |why: String| ErrorClass::TryLater.error(format!("{name} {NO_ANSWER}: {why}"));
+    let unreachable = |why: String| {
+        ErrorClass::TryLater
+            .error(why)
+            .context(NoAnswer(name.clone()))
+    };
     Err(match ended {
         Ok(output) if output.code == ErrorClass::Usage as i32 => ErrorClass::Refused
             .error("install this one there with `dpkg -i`")
@@ -84,6 +84,16 @@ pub fn call<T: DeserializeOwned>(
         Ok(output) => unreachable(output.failure()),
         Err(_) => unreachable(format!("ssh was ended after {} s", timeout.as_secs())),
     })
+}
+
+/// The context of an error from [`call`] if no reply came from the node with this name.
+#[derive(Debug)]
+pub struct NoAnswer(pub String);
+
+impl std::fmt::Display for NoAnswer {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(out, "{} does not answer", self.0)
+    }
 }
 
 /// The context of an error from [`call`] if the node with this name does not know the request.

@@ -338,7 +338,11 @@ fn a_master_of_proxmox_ve_9_serves_its_series_and_tells_a_server_of_3_2_even_wit
         let request = identity_request(server, "3.2-4", None);
         let (reason, is_final) =
             first_refusal(&worker.answer_identity_requests(&[request], obstacle));
-        assert_eq!(other_platform::master_version_in(&reason), Some("9.2.11"));
+        let cause = cias_election::founder::refusal::RefusalCause::of(&reason);
+        assert_eq!(
+            crate::agent::other_platform::master_version_in(&cause),
+            Some("9.2.11")
+        );
         assert!(!is_final);
     }
 }

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use cias_cluster::address_conflict::is_conflict_message;
-use cias_cluster::enrol::returning::REJOIN_INVITATION;
 use cias_cluster::voting::view::ElectorView;
 use cias_election::founder::MachineId;
 use cias_election::founder::output::{DiscoveryEvent, PendingRequest};
 use cias_election::founder::rank::DiscoveryPhase;
+use cias_election::founder::refusal::RefusalCause;
 use cias_guests::local::autostart::CEPH_WAIT_MARKER;
 use cias_health::status::{NodeStatus, OverallState, is_journal_locked};
 use cias_host::logging::record_error;
@@ -33,14 +33,8 @@ const BOOT_RUN_GRACE: Duration = Duration::from_mins(2);
 /// How often a node checks whether the device that holds its address has left.
 const ADDRESS_RETRY_DELAY: Duration = Duration::from_secs(15);
 
-/// Whether the Master's refusal invites this removed node to join again. The Master may be of an
-/// earlier release, and the frame has no other sign of that than the text.
-fn invites_to_rejoin(refusal: &str) -> bool {
-    refusal.ends_with(REJOIN_INVITATION)
-}
-
 impl Agent<'_> {
-    fn handle_refusal(&mut self, reason: &str, delay: Duration) {
+    fn handle_refusal(&mut self, reason: &str, cause: &RefusalCause, delay: Duration) {
         let refused = format!(
             "{reason}; tried again in {} s",
             (delay * self.time_scale).as_secs()
@@ -49,7 +43,7 @@ impl Agent<'_> {
             .announce(&format!("a Master refused this server: {refused}"));
         self.status.refused = Some(cias_site::escape_invisible(&refused));
 
-        if let Some(master_version) = other_platform::master_version_in(reason) {
+        if let Some(master_version) = other_platform::master_version_in(cause) {
             self.give_up_founding(master_version);
         }
     }
@@ -83,15 +77,15 @@ impl Agent<'_> {
                     self.begin_yield(format!("yields to {other}; nothing was begun here"))?;
                 }
                 DiscoveryEvent::Stopped(other) => self.stop_for_other_founder(other)?,
-                DiscoveryEvent::Retired(_) if self.root.exists(pause::LEFT_MARKER) => {}
-                DiscoveryEvent::Retired(reason)
-                    if invites_to_rejoin(&reason) && !self.root.exists(pause::REJOIN_MARKER) =>
+                DiscoveryEvent::Retired(..) if self.root.exists(pause::LEFT_MARKER) => {}
+                DiscoveryEvent::Retired(reason, RefusalCause::MayRejoin)
+                    if !self.root.exists(pause::REJOIN_MARKER) =>
                 {
                     self.reporter
                         .announce(&cias_site::escape_invisible(&reason));
                     self.start_job(JobKind::RejoinAsNew)?;
                 }
-                DiscoveryEvent::Retired(reason) => {
+                DiscoveryEvent::Retired(reason, _) => {
                     self.stop(StopReason {
                         reason: cias_site::escape_invisible(&reason),
                         is_retired: true,
@@ -124,7 +118,9 @@ impl Agent<'_> {
                     ));
                     self.save_and_act()?;
                 }
-                DiscoveryEvent::Refused(reason, delay) => self.handle_refusal(&reason, delay),
+                DiscoveryEvent::Refused(reason, cause, delay) => {
+                    self.handle_refusal(&reason, &cause, delay);
+                }
                 DiscoveryEvent::Confirmed => self.status.refused = None,
                 DiscoveryEvent::MasterMoved(master) => {
                     self.reporter
@@ -309,8 +305,7 @@ impl Agent<'_> {
     /// Withdraws the report of a run that failed or waits, once another `cias run` has done the rest.
     /// A failure that the journal has not recorded stays, because nothing shows its end.
     pub(super) fn forget_run_finished_by_hand(&mut self) {
-        let outcome = self.status.run_outcome.as_deref();
-        if !outcome.is_some_and(|outcome| outcome.starts_with("`cias run` ")) {
+        if self.status.run_outcome.is_none() || !self.is_run_unfinished {
             self.has_run_left_work = false;
             return;
         }
@@ -456,6 +451,10 @@ impl Agent<'_> {
         }
 
         self.clear_hardware_clock_pending();
+        let is_unfinished = !matches!(
+            outcome,
+            ActionOutcome::Done | ActionOutcome::Left | ActionOutcome::Withdrawn
+        );
         let message = match outcome {
             ActionOutcome::Left => {
                 "this node was removed from the cluster, and its services were ended".to_owned()
@@ -502,6 +501,7 @@ impl Agent<'_> {
             self.reporter.announce(&message);
         }
         self.status.run_outcome = Some(message);
+        self.is_run_unfinished = is_unfinished;
         self.forget_run_finished_by_hand();
         self.publish_status(true);
         Ok(())

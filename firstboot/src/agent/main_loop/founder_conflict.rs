@@ -50,6 +50,7 @@ impl Agent<'_> {
                     self.reporter.announce(&message);
                 }
                 self.status.run_outcome = Some(message);
+                self.is_run_unfinished = false;
                 return Ok(());
             }
         };

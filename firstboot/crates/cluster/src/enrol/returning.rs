@@ -12,11 +12,6 @@ use cias_site::{HardwareId, NodeIdentity, Site};
 
 use super::keys::PublicKey;
 
-/// The end of the Master's refusal of a retired identity, if the server may come back. The
-/// agents of all releases recognise the refusal by this text, so it is part of the wire format.
-pub const REJOIN_INVITATION: &str =
-    "this server restarts, sets its files aside and joins as a new node";
-
 fn key_file(machine: MachineId) -> String {
     format!("{RETURNING_DIR}/{machine}")
 }

@@ -15,11 +15,6 @@ use serde::{Deserialize, Serialize};
 
 use super::MachineId;
 
-/// The end of the refusal of a fixed address that another device holds. A server recognises it by
-/// this text, and keeps asking at short intervals.
-pub const ADDRESS_IN_USE_REMEDY: &str =
-    "give that device another address, and this server goes on by itself";
-
 /// What became of an identity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]

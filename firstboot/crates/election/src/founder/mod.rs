@@ -19,6 +19,7 @@ pub mod link;
 pub mod output;
 mod peers;
 pub mod rank;
+pub mod refusal;
 pub mod simulate;
 pub mod state;
 pub mod timing;

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::frame::{DiscoveryFrame, IdentityOffer, IdentityRequest};
 use super::rank::DiscoveryPhase;
+use super::refusal::RefusalCause;
 use super::{MachineId, Nonce};
 
 /// Something to do or to report. The caller handles the events in order.
@@ -34,14 +35,14 @@ pub enum DiscoveryEvent {
     Offered(IdentityOffer),
     /// A Master has refused an identity, or does not know the one that this server has. The request
     /// is repeated after the pause.
-    Refused(String, Duration),
+    Refused(String, RefusalCause, Duration),
     /// After a refusal, a Master has confirmed this server's identity.
     Confirmed,
     /// The Master is now another node than the one that assigned the identity, and has this
     /// address.
     MasterMoved(std::net::Ipv4Addr),
     /// The Master says that this server's identity was retired for good.
-    Retired(String),
+    Retired(String, RefusalCause),
     /// Another server uses this one's machine id. Reported once.
     DuplicateId,
 }

@@ -255,13 +255,14 @@ fn ask_to_be_forgotten(
     for peer in others {
         match local_node.request(peer, request::ForgetNode(notice.clone())) {
             Ok(done) => return Ok(done),
-            Err(error) => errors.push(format!("{error:#}")),
+            Err(error) => errors.push(error),
         }
     }
 
     if errors.is_empty() || is_forgotten(&errors) {
         return Ok(notice.report.clone());
     }
+    let errors: Vec<String> = errors.iter().map(|error| format!("{error:#}")).collect();
     Err(ErrorClass::TryLater.error(format!(
         "this node has given all away, but the others still count it: {}; `cias leave` goes on",
         errors.join("; ")
@@ -272,14 +273,12 @@ fn ask_to_be_forgotten(
 ///
 /// This node's key is the last thing that the Master removes, and then no node accepts it. One
 /// refusal proves nothing, because that node's sshd may be set up wrongly.
-fn is_forgotten(errors: &[String]) -> bool {
-    let has_any_answered = errors
-        .iter()
-        .any(|error| !error.contains(remote::NO_ANSWER));
+fn is_forgotten(errors: &[anyhow::Error]) -> bool {
+    let has_any_answered = errors.iter().any(|error| !error.is::<remote::NoAnswer>());
     // The text is ssh's own, which exits with 255 for a node that is down, too.
     let refusals = errors
         .iter()
-        .filter(|error| error.contains("Permission denied (publickey"));
+        .filter(|error| format!("{error:#}").contains("Permission denied (publickey"));
     !has_any_answered && refusals.count() * 2 > errors.len()
 }
 
@@ -289,17 +288,27 @@ mod tests {
 
     #[test]
     fn a_node_is_forgotten_only_if_most_others_refuse_its_key_and_none_lets_it_in() {
-        let refusal = "b does not answer: root@10.254.1.1: Permission denied (publickey,password).";
-        let down = "c does not answer: ssh: connect to host 10.254.1.2 port 22: No route to host";
-        let read_only = "c: writing /etc/pve/priv/cias/going/a: Permission denied (os error 13)";
+        let unanswered = |why| {
+            ErrorClass::TryLater
+                .error(why)
+                .context(remote::NoAnswer("b".into()))
+        };
+        let refusal = || unanswered("root@10.254.1.1: Permission denied (publickey,password).");
+        let down = || unanswered("ssh: connect to host 10.254.1.2 port 22: No route to host");
+        let read_only = || {
+            anyhow::anyhow!(
+                "c: writing /etc/pve/priv/cias/going/a: Permission denied (os error 13)"
+            )
+        };
+        let relayed = || anyhow::anyhow!("c: {:#}", down());
         for (errors, wanted) in [
-            (&[refusal][..], true),
-            (&[refusal, refusal, down], true),
-            (&[refusal, down], false),
-            (&[read_only], false),
-            (&[refusal, refusal, read_only], false),
+            (vec![refusal()], true),
+            (vec![refusal(), refusal(), down()], true),
+            (vec![refusal(), down()], false),
+            (vec![read_only()], false),
+            (vec![refusal(), refusal(), relayed()], false),
+            (vec![refusal(), refusal(), read_only()], false),
         ] {
-            let errors: Vec<String> = errors.iter().map(|error| (*error).to_owned()).collect();
             assert_eq!(is_forgotten(&errors), wanted, "{errors:?}");
         }
     }

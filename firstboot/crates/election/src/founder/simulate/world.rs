@@ -420,10 +420,10 @@ impl<'a> Simulation<'a> {
                 }
                 DiscoveryEvent::Stopped(other) => self.record_about(index, "stops for", other),
                 DiscoveryEvent::Rival(other) => self.record_about(index, "has a rival:", other),
-                DiscoveryEvent::Retired(reason) => {
+                DiscoveryEvent::Retired(reason, _) => {
                     self.fail(&format!("node {index} lost its address: {reason}"));
                 }
-                DiscoveryEvent::Refused(reason, _) => {
+                DiscoveryEvent::Refused(reason, ..) => {
                     self.record(index, &format!("is refused: {reason}"));
                 }
                 DiscoveryEvent::MasterMoved(_) => self.record(index, "has another Master"),

@@ -5,9 +5,9 @@ use std::time::Duration;
 use super::{Backoff, FounderElection, LEADER_ECHO_LIMIT};
 use crate::founder::Nonce;
 use crate::founder::frame::{DiscoveryFrame, IdentityOffer, IdentityRefusal, IdentityRequest};
-use crate::founder::ledger::ADDRESS_IN_USE_REMEDY;
 use crate::founder::output::{DiscoveryEvent, PendingRequest};
 use crate::founder::rank::{DiscoveryPhase, FounderProgress};
+use crate::founder::refusal::RefusalCause;
 
 impl FounderElection {
     pub(super) fn receive_request(
@@ -96,24 +96,26 @@ impl FounderElection {
             return;
         }
 
+        let reason = refusal.reason.clone();
+        let cause = RefusalCause::of(&reason);
         if self.has_identity() && refusal.is_final {
             self.enter_phase(
                 DiscoveryPhase::Stopped,
                 "the Master has retired its address",
                 events,
             );
-            events.push(DiscoveryEvent::Retired(refusal.reason.clone()));
+            events.push(DiscoveryEvent::Retired(reason, cause));
         } else if self.needs_identity() {
             let last = self
                 .backoff
-                .filter(|_| !refusal.reason.ends_with(ADDRESS_IN_USE_REMEDY))
+                .filter(|_| cause != RefusalCause::AddressInUse)
                 .map_or(self.timing.refusal_backoff / 2, |backoff| backoff.pause);
             let pause = (last * 2).min(self.timing.max_refusal_backoff);
             self.backoff = Some(Backoff {
                 until: now + pause,
                 pause,
             });
-            events.push(DiscoveryEvent::Refused(refusal.reason.clone(), pause));
+            events.push(DiscoveryEvent::Refused(reason, cause, pause));
         } else {
             let pause = self.timing.confirmation_interval;
             self.next_confirmation = now + pause;
@@ -122,7 +124,7 @@ impl FounderElection {
                     until: self.next_confirmation,
                     pause,
                 });
-                events.push(DiscoveryEvent::Refused(refusal.reason.clone(), pause));
+                events.push(DiscoveryEvent::Refused(reason, cause, pause));
             }
         }
     }

@@ -20,7 +20,7 @@ fn refusals_are_reported_and_the_request_is_repeated_after_growing_pauses() {
                 };
                 let frame = network.servers[0].refuse(refusal, network.now);
                 let events = network.servers[1].receive(&frame, network.now);
-                let [DiscoveryEvent::Refused(reason, pause)] = &events[..] else {
+                let [DiscoveryEvent::Refused(reason, _, pause)] = &events[..] else {
                     panic!("{events:?}")
                 };
                 assert_eq!(reason, "full");
@@ -82,7 +82,8 @@ fn a_refused_identity_its_confirmation_and_a_new_master_are_reported() {
             reported.extend(network.servers[1].receive(&frame, now));
         }
     }
-    let refused = DiscoveryEvent::Refused("another port?".into(), Duration::from_mins(10));
+    let cause = crate::founder::refusal::RefusalCause::Other;
+    let refused = DiscoveryEvent::Refused("another port?".into(), cause, Duration::from_mins(10));
     assert_eq!(
         reported,
         [
