@@ -111,7 +111,8 @@ mod tests {
         }
 
         // The key is removed from a file in UTF-16, too, and the result is UTF-8.
-        let wide: Vec<u8> = before.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        let marked = format!("\u{feff}{before}");
+        let wide: Vec<u8> = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
         files::write(&root.path(installed::SITE_FILE), wide, 0o600).unwrap();
         let mut trigger = RestartTrigger::capture(&root);
         write(&site_copy::without_key(&before).unwrap());

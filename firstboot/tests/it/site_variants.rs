@@ -35,7 +35,7 @@ const VARIANTS: [Variant; 21] = [
     (
         "UTF-16 without a mark",
         |text| utf_16(text, u16::to_le_bytes),
-        "",
+        "a NUL byte",
     ),
     (
         "line ends of Windows",

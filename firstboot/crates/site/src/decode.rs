@@ -1,8 +1,9 @@
 //! Decodes a hand-edited file, whichever editor saved it.
 //!
-//! Only unambiguous encodings are accepted: UTF-8 and UTF-16, with or without a byte order mark,
-//! and all three kinds of line ending. Code pages cannot be told apart, so the user must convert
-//! those.
+//! A file is UTF-8, unless it begins with the byte order mark of UTF-16. It may have any of the
+//! three kinds of line ending.
+
+use encoding_rs::{Encoding, UTF_8};
 
 /// The advice for a file that cannot be decoded.
 pub const ENCODING_ADVICE: &str = "save it again as text in UTF-8";
@@ -17,77 +18,31 @@ pub struct DecodedText {
 }
 
 pub fn decode(bytes: &[u8]) -> DecodedText {
-    let (mut text, mut undecodable) = decode_utf16(bytes).unwrap_or_else(|| decode_utf8(bytes));
-    if let Some(at) = text.find('\0') {
-        text.truncate(at);
-        undecodable = Some("a NUL byte".into());
-    }
+    let (decoded, encoding, is_malformed) = UTF_8.decode(bytes);
+    let is_bad = |c| c == '\0' || (is_malformed && c == char::REPLACEMENT_CHARACTER);
+    let (text, rest) = decoded.split_at(decoded.find(is_bad).unwrap_or(decoded.len()));
 
-    let text = text
-        .strip_prefix('\u{feff}')
-        .unwrap_or(&text)
-        .replace("\r\n", "\n")
-        .replace('\r', "\n");
-    DecodedText { text, undecodable }
-}
-
-/// Decodes UTF-16, recognised by its byte order mark or by the zero bytes of its first two
-/// characters.
-fn decode_utf16(bytes: &[u8]) -> Option<(String, Option<String>)> {
-    let is_big_endian = match bytes {
-        [0xff, 0xfe, ..] | [1..=0xff, 0, 1..=0xff, 0, ..] => false,
-        [0xfe, 0xff, ..] | [0, 1..=0xff, 0, 1..=0xff, ..] => true,
-        _ => return None,
-    };
-
-    let (pairs, rest) = bytes.as_chunks::<2>();
-    let unit = if is_big_endian {
-        u16::from_be_bytes
-    } else {
-        u16::from_le_bytes
-    };
-
-    let half_character = Some("half a character of UTF-16".to_owned());
-    let mut text = String::new();
-    for character in char::decode_utf16(pairs.iter().copied().map(unit)) {
-        match character {
-            Ok(character) => text.push(character),
-            Err(_) => return Some((text, half_character)),
+    let undecodable = match rest.chars().next() {
+        None => None,
+        Some('\0') => Some("a NUL byte".to_owned()),
+        Some(_) if encoding == UTF_8 => {
+            Some(describe_byte(bytes[Encoding::utf8_valid_up_to(bytes)]))
         }
-    }
-    Some((
-        text,
-        if rest.is_empty() {
-            None
-        } else {
-            half_character
-        },
-    ))
-}
-
-fn decode_utf8(bytes: &[u8]) -> (String, Option<String>) {
-    let Some(first) = bytes.utf8_chunks().next() else {
-        return (String::new(), None);
+        Some(_) => Some("half a character of UTF-16".to_owned()),
     };
-    let undecodable = first.invalid().first();
-    let undecodable = undecodable.map(|byte| {
-        format!(
-            "the byte 0x{byte:02X}{}, which is no UTF-8",
-            code_page_hint(*byte)
-        )
-    });
-    (first.valid().to_owned(), undecodable)
+    DecodedText {
+        text: text.replace("\r\n", "\n").replace('\r', "\n"),
+        undecodable,
+    }
 }
 
-/// What the byte probably means in a Western code page, so that the user can search for it.
-fn code_page_hint(byte: u8) -> String {
-    match byte {
-        0x91..=0x94 => " (a curly quote in Windows-1252)".into(),
-        0x96 | 0x97 => " (a dash in Windows-1252)".into(),
-        0xa0 => " (a no-break space in Latin-1)".into(),
+/// Also names the byte's character in Latin-1, so that the user can search for it.
+fn describe_byte(byte: u8) -> String {
+    let character = match byte {
         0xa1.. => format!(" ({} in Latin-1)", char::from(byte)),
         _ => String::new(),
-    }
+    };
+    format!("the byte 0x{byte:02X}{character}, which is no UTF-8")
 }
 
 #[cfg(test)]
@@ -111,8 +66,6 @@ mod tests {
                 utf_16(&marked, u16::to_le_bytes),
             ),
             ("UTF-16, big end first", utf_16(&marked, u16::to_be_bytes)),
-            ("the same without a mark", utf_16(TEXT, u16::to_le_bytes)),
-            ("big without a mark", utf_16(TEXT, u16::to_be_bytes)),
             (
                 "line ends of Windows",
                 TEXT.replace('\n', "\r\n").into_bytes(),
@@ -145,12 +98,12 @@ mod tests {
                 "a\nK",
                 "the byte 0xF6 (\u{f6} in Latin-1), which is no UTF-8",
             ),
-            (
-                b"a = \x93b\x94",
-                "a = ",
-                "the byte 0x93 (a curly quote in Windows-1252), which is no UTF-8",
-            ),
             (b"a\x81", "a", "the byte 0x81, which is no UTF-8"),
+            (
+                b"\xef\xbb\xbfa\x93",
+                "a",
+                "the byte 0x93, which is no UTF-8",
+            ),
             (b"ab\0c", "ab", "a NUL byte"),
             (b"\xff\xfea\0b", "a", "half a character of UTF-16"),
             (b"\xff\xfea\0\0\xd8b\0", "a", "half a character of UTF-16"),
