@@ -22,10 +22,9 @@ use cias_platform::cluster::daemon::{self, KEEP_STOPPED_MARKER};
 use cias_platform::cluster::{self, conf, liveness, pmxcfs_crash, stack};
 use cias_platform::pmxcfs;
 use cias_site::Site;
+use cias_state::backoff::Backoff;
 use cias_state::{journal, pause};
 use nix::fcntl::Flock;
-
-use super::backoff::Backoff;
 
 /// For how long a node that has just come online may lack the quorum that the others see.
 const QUORUM_GRACE: Duration = Duration::from_secs(10);

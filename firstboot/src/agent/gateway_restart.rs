@@ -17,11 +17,10 @@ use cias_platform::cluster::liveness;
 use cias_platform::guests::{ha, local};
 use cias_platform::{init, pmxcfs};
 use cias_site::Site;
+use cias_state::backoff::Backoff;
 use cias_state::journal;
 use cias_state::role::MasterRole;
 use cias_storage::moosefs::daemon::services_were_stopped;
-
-use super::backoff::Backoff;
 
 pub(super) const CRASH_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 

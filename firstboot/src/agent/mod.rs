@@ -10,7 +10,7 @@
 //! to its log file, by [`logging::record_error`].
 
 mod address_pool;
-mod backoff;
+
 mod corosync_restart;
 mod corosync_watcher;
 mod disk_watcher;
@@ -52,6 +52,7 @@ use cias_machine::eligibility;
 use cias_machine::facts::{ServerFacts, minimum};
 use cias_setup::identity::hardware;
 use cias_site::installed;
+use cias_state::backoff;
 use cias_state::journal::{self, NodeRole};
 use cias_state::pause::LEFT_MARKER;
 use cias_state::role::is_voting;
@@ -232,7 +233,7 @@ fn build_agent(options: &AgentOptions) -> Result<main_loop::Agent<'_>> {
         vip: vip::VipState {
             address: site.network.vip,
             arrival: vip::VipArrival::default(),
-            outage: vip::MetadataServerOutage::default(),
+            restarts: vip::restart_schedule(),
             vrrp_listener: vrrp::VrrpListener::start(&site)?,
             resuming: None,
         },

@@ -34,6 +34,7 @@ use cias_setup::provision::package_mismatch::ComparePackages;
 use cias_setup::site_file::TakeSiteFile;
 use cias_site::Site;
 use cias_site::gateway::GatewayKind;
+use cias_state::backoff::Backoff;
 use cias_state::repeated_error::RepeatedError;
 use cias_state::role::MasterRole;
 use cias_state::shared_storage::SharedStorage;
@@ -51,7 +52,6 @@ use cias_storage::ceph::setup::{self, CephSetup};
 use cias_storage::moosefs::{CHUNKSERVER_PORT, key_rounds, open_mounts};
 use cias_storage::zfs_root::esp;
 
-use super::backoff::Backoff;
 use super::disk_watcher::{DISK_CHECK_INTERVAL, DiskWatcher};
 use super::gateway_restart::{CRASH_CHECK_INTERVAL, GatewayRestarter};
 use super::{corosync_restart, ha_reset};

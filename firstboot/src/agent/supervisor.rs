@@ -11,13 +11,12 @@ use cias_host::system::{Sysroot, System};
 use cias_platform::cluster::liveness;
 use cias_setup::provision;
 use cias_site::Site;
+use cias_state::backoff::Backoff;
 use cias_state::engine;
 use cias_state::journal::{self, JournalState};
 use cias_state::repeated_error::RepeatedError;
 use cias_state::role::MasterRole;
 use cias_storage::moosefs::steps;
-
-use super::backoff::Backoff;
 
 const SUPERVISION_INTERVAL: Duration = Duration::from_secs(15);
 

@@ -10,17 +10,17 @@ use cias_health::status::{NodeStatus, OverallState};
 use cias_host::interfaces;
 use cias_host::logging::record_error;
 use cias_host::system::{Sysroot, System};
+use cias_state::backoff::{Backoff, RepairSchedule};
 use cias_state::journal::JournalState;
 use cias_storage::moosefs;
 
-use super::backoff::Backoff;
 use super::vrrp::VrrpListener;
 
 /// What the agent's loop knows about the VIP.
 pub(crate) struct VipState {
     pub(crate) address: Ipv4Addr,
     pub(crate) arrival: VipArrival,
-    pub(crate) outage: MetadataServerOutage,
+    pub(crate) restarts: RepairSchedule<()>,
     /// Listens for another site whose VRRP could take the VIP away from every node of this one.
     pub(crate) vrrp_listener: VrrpListener,
     /// The thread that resumes the metadata server.
@@ -41,7 +41,7 @@ impl VipState {
 
         let is_down =
             self.arrival.was_here == Some(true) && moosefs::resume::is_mount_without_server(root);
-        let is_overdue = self.outage.take_due_restart(is_down, now);
+        let is_overdue = self.restarts.due(is_down.then_some(()), now).is_some();
         if !is_overdue && !self.arrival.resume_pending {
             return;
         }
@@ -63,26 +63,9 @@ impl VipState {
 
 /// Paces the restarts of a metadata server that is down. The first delay leaves the supervisor time
 /// to repair it in the usual way.
-#[derive(Debug, Default)]
-pub(crate) struct MetadataServerOutage {
-    restart_at: Option<Duration>,
-    backoff: Backoff,
-}
-
-impl MetadataServerOutage {
-    /// Whether to restart the server now.
-    fn take_due_restart(&mut self, is_down: bool, now: Duration) -> bool {
-        if !is_down {
-            *self = Self::default();
-            return false;
-        }
-
-        let is_due = self.restart_at.is_some_and(|restart_at| now >= restart_at);
-        if is_due || self.restart_at.is_none() {
-            self.restart_at = Some(now + self.backoff.next_delay("the server is down"));
-        }
-        is_due
-    }
+pub(crate) fn restart_schedule() -> RepairSchedule<()> {
+    let backoff = Backoff::new(Duration::from_mins(1), Duration::from_mins(10));
+    RepairSchedule::new(|()| Duration::from_secs(30), backoff)
 }
 
 /// Whether the VIP is here, and what is still to be done because it has arrived.
@@ -140,9 +123,12 @@ mod tests {
 
     #[test]
     fn a_server_that_stays_down_is_restarted_after_growing_delays() {
-        let mut outage = MetadataServerOutage::default();
+        let mut schedule = restart_schedule();
         let restarts: Vec<u64> = (0..300)
-            .filter(|second| outage.take_due_restart(*second != 249, Duration::from_secs(*second)))
+            .filter(|second| {
+                let outage = (*second != 249).then_some(());
+                schedule.due(outage, Duration::from_secs(*second)).is_some()
+            })
             .collect();
         assert_eq!(restarts, [30, 90, 210, 280]);
     }

@@ -11,8 +11,8 @@ use cias_host::logging::record_error;
 use cias_host::system::{Sysroot, System};
 use cias_master::keepalived_repair::{self, KeepalivedFault};
 use cias_master::role;
-
-use super::backoff::Backoff;
+use cias_state::backoff::{Backoff, RepairSchedule};
+use cias_state::repeated_error::RepeatedError;
 
 const VIP_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -26,15 +26,15 @@ pub(crate) fn start(root: &Sysroot, time_scale: u32) -> [Sender<()>; 2] {
 }
 
 fn start_verdict_refresher(root: Sysroot, time_scale: u32) -> Sender<()> {
-    let mut verdicts = VerdictLog::default();
+    let mut verdicts = RepeatedError::default();
     repeat(time_scale, move || {
-        verdicts.log_if_changed(role::refresh(&root));
+        log_verdict(&mut verdicts, role::refresh(&root));
     })
 }
 
 fn start_keepalived_repairer(root: Sysroot, time_scale: u32) -> Sender<()> {
     let started = Instant::now();
-    let mut schedule = RepairSchedule::default();
+    let mut schedule = repair_schedule();
     repeat(time_scale, move || {
         let expects_vip = role::expects_addresses(&root);
         let observed = keepalived_repair::detect_fault(&root, expects_vip);
@@ -66,53 +66,19 @@ fn repeat(time_scale: u32, mut work: impl FnMut() + Send + 'static) -> Sender<()
     stop_sender
 }
 
-/// Logs a verdict only when it differs from the last one, whose gist this holds.
-#[derive(Default)]
-struct VerdictLog(String);
-
-impl VerdictLog {
-    fn log_if_changed(&mut self, verdict: Result<()>) {
-        let message = match verdict {
-            Ok(()) => "this node may have the Master's addresses".to_owned(),
-            Err(error) => format!("this node may not have the Master's addresses: {error:#}"),
-        };
-        let gist = cias_notify::deduplication_key(&message);
-        if self.0 != gist {
-            log::debug!("{message}");
-            self.0 = gist;
-        }
+/// Logs a verdict only if its gist differs from that of the `last` one.
+fn log_verdict(last: &mut RepeatedError, verdict: Result<()>) {
+    let message = match verdict {
+        Ok(()) => "this node may have the Master's addresses".to_owned(),
+        Err(error) => format!("this node may not have the Master's addresses: {error:#}"),
+    };
+    if last.is_new(&cias_notify::deduplication_key(&message)) {
+        log::debug!("{message}");
     }
 }
 
-/// Decides when a fault is repaired: once it has lasted for a while, and then after growing delays.
-#[derive(Default)]
-struct RepairSchedule {
-    /// The present fault, and when its repair is due.
-    next_repair: Option<(KeepalivedFault, Duration)>,
-    backoff: Backoff,
-}
-
-impl RepairSchedule {
-    /// The `fault` to repair at `now`, if a repair is due.
-    fn due(&mut self, fault: Option<KeepalivedFault>, now: Duration) -> Option<KeepalivedFault> {
-        let Some(fault) = fault else {
-            *self = Self::default();
-            return None;
-        };
-
-        match self.next_repair {
-            Some((known, due_at)) if known == fault && now < due_at => None,
-            Some((known, _)) if known == fault => {
-                self.next_repair =
-                    Some((fault, now + self.backoff.next_delay("it has not helped")));
-                Some(fault)
-            }
-            _ => {
-                self.next_repair = Some((fault, now + fault.grace_period()));
-                None
-            }
-        }
-    }
+fn repair_schedule() -> RepairSchedule<KeepalivedFault> {
+    RepairSchedule::new(KeepalivedFault::grace_period, Backoff::default())
 }
 
 #[cfg(test)]
@@ -171,7 +137,7 @@ mod tests {
     #[test]
     fn a_verdict_is_logged_only_when_it_changes() {
         let log = cias_host::testing::CapturedLog::start();
-        let mut verdicts = VerdictLog::default();
+        let mut verdicts = RepeatedError::default();
         for reason in [
             Some("no quorum, 1 of 3"),
             Some("no quorum, 2 of 3"),
@@ -180,7 +146,7 @@ mod tests {
             Some("stopped"),
         ] {
             let found = reason.map_or(Ok(()), |reason| Err(anyhow::anyhow!(reason)));
-            verdicts.log_if_changed(found);
+            log_verdict(&mut verdicts, found);
         }
         assert_eq!(
             log.lines(),
@@ -196,7 +162,7 @@ mod tests {
     fn a_fault_is_repaired_once_it_has_lasted_and_again_after_growing_delays() {
         let missing = Some(KeepalivedFault::AddressesMissing);
         let crashed = Some(KeepalivedFault::Crashed);
-        let mut schedule = RepairSchedule::default();
+        let mut schedule = repair_schedule();
         let mut at = |seconds, fault| schedule.due(fault, Duration::from_secs(seconds));
         for (seconds, fault, wanted) in [
             (0, missing, None),

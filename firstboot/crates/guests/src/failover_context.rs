@@ -13,6 +13,7 @@ use cias_platform::cluster::liveness;
 use cias_platform::cluster::members::{Members, RecentMembers};
 use cias_platform::command;
 use cias_state::pause;
+use cias_state::repeated_error::RepeatedError;
 
 /// The log of the failover manager and of the commands that move the Master role. The election
 /// daemon's changes of state are recorded there, too.
@@ -63,6 +64,12 @@ impl FailoverContext {
         });
     }
 
+    /// Logs the error of a polling loop after `prefix`, unless it is the `last` one again.
+    pub fn log_if_new(&self, last: &mut RepeatedError, prefix: &str, result: Result<()>) {
+        let result = result.context(prefix.to_owned());
+        last.observe_with(&result, |line| self.log_line(line));
+    }
+
     /// The loop for work on guests: calls `poll` until this process must exit, but only with a
     /// fresh view. It pauses for `idle_interval` while all nodes are reachable, and otherwise for a
     /// second.
@@ -71,7 +78,7 @@ impl FailoverContext {
         idle_interval: Duration,
         mut poll: impl FnMut(&ElectorView) -> Result<()>,
     ) {
-        let mut last_error = LastError::default();
+        let mut last_error = RepeatedError::default();
         while !self.node.must_exit() {
             let mut pause = idle_interval;
             let mut result = Ok(());
@@ -88,7 +95,7 @@ impl FailoverContext {
                 result = poll(&view);
             }
 
-            last_error.log_if_new(self, "guests: wait", result);
+            self.log_if_new(&mut last_error, "guests: wait", result);
             std::thread::sleep(pause);
         }
     }
@@ -142,22 +149,6 @@ impl FailoverContext {
             // `send` logs each channel that fails, so there is nothing more to report.
             let _ = context.with_log(|system| Ok(send(system, &context.node.site, event)));
         });
-    }
-}
-
-/// The last error of a polling loop, so that an error that persists is logged only once.
-#[derive(Default)]
-pub struct LastError(Option<String>);
-
-impl LastError {
-    pub fn log_if_new(&mut self, context: &FailoverContext, prefix: &str, result: Result<()>) {
-        let message = result.err().map(|error| format!("{prefix}: {error:#}"));
-        if message != self.0
-            && let Some(message) = &message
-        {
-            context.log_line(message);
-        }
-        self.0 = message;
     }
 }
 

@@ -10,6 +10,7 @@ use cias_host::clock::unix_now;
 use cias_host::system::{Sysroot, System};
 use cias_host::{files, logging};
 use cias_site::Site;
+use cias_state::backoff::Backoff;
 use cias_state::runtime::RUN_DIR;
 use serde::{Deserialize, Serialize};
 
@@ -136,7 +137,7 @@ pub struct QueueSender {
 
 /// The backoff of a channel that failed last time.
 struct ChannelBackoff {
-    pause: Duration,
+    delays: Backoff,
     until: Duration,
 }
 
@@ -163,20 +164,12 @@ impl QueueSender {
     }
 
     fn back_off(&mut self, channel: NotifyChannel, now: Duration) -> Duration {
-        let next = self
-            .backoffs
-            .get(&channel)
-            .map_or(INITIAL_BACKOFF, |backoff| {
-                (backoff.pause * 2).min(MAX_BACKOFF)
-            });
-        let pause = next / self.time_scale;
-        self.backoffs.insert(
-            channel,
-            ChannelBackoff {
-                pause: next,
-                until: now + pause,
-            },
-        );
+        let backoff = self.backoffs.entry(channel).or_insert(ChannelBackoff {
+            delays: Backoff::new(INITIAL_BACKOFF, MAX_BACKOFF),
+            until: now,
+        });
+        let pause = backoff.delays.next_delay("it has failed") / self.time_scale;
+        backoff.until = now + pause;
         pause
     }
 

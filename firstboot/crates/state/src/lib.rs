@@ -6,6 +6,7 @@
 )]
 
 pub mod agent;
+pub mod backoff;
 pub mod carried_over;
 pub mod catalog;
 pub mod engine;

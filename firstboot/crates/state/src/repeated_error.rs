@@ -11,22 +11,29 @@ pub struct RepeatedError {
 
 impl RepeatedError {
     pub fn observe<T>(&mut self, result: &Result<T>) {
-        self.log_if_new(result, logging::record_error);
+        self.observe_with(result, logging::record_error);
     }
 
     /// Like [`Self::observe`], at debug level, for a failure that is normal at times.
     pub fn observe_expected<T>(&mut self, result: &Result<T>) {
-        self.log_if_new(result, |message| log::debug!("{message}"));
+        self.observe_with(result, |message| log::debug!("{message}"));
     }
 
-    fn log_if_new<T>(&mut self, result: &Result<T>, write: fn(&str)) {
-        let message = result.as_ref().err().map(|error| format!("{error:#}"));
-        if let Some(text) = &message
-            && message != self.last_message
-        {
-            write(text);
+    /// Like [`Self::observe`], for a log that `write` appends to.
+    pub fn observe_with<T>(&mut self, result: &Result<T>, write: impl FnOnce(&str)) {
+        let Err(error) = result else {
+            self.last_message = None;
+            return;
+        };
+        let message = format!("{error:#}");
+        if self.is_new(&message) {
+            write(&message);
         }
-        self.last_message = message;
+    }
+
+    /// Whether `message` differs from the previous one, whose place it takes.
+    pub fn is_new(&mut self, message: &str) -> bool {
+        self.last_message.replace(message.to_owned()).as_deref() != Some(message)
     }
 }
 

@@ -8,31 +8,29 @@ use std::time::Duration;
 use anyhow::Result;
 use cias_cluster::voting::view::ElectorView;
 use cias_election::master::wire::ShutdownScope;
+use cias_host::clock;
 use cias_host::system::Sysroot;
-use cias_host::{clock, files};
 use cias_platform::init;
+use cias_platform::json_file::{JsonFile, Lenient};
 
 /// Holds the time, by [`clock::monotonic`], at which a shutdown of the site was announced on this
 /// node.
-const ANNOUNCEMENT_FILE: &str = "/run/cias/site-shutdown.json";
+static ANNOUNCEMENT_FILE: JsonFile<Duration, Lenient> =
+    JsonFile::local("/run/cias/site-shutdown.json", 0o644);
 
 /// How long an announcement is valid. A shutdown that has not happened by then was abandoned.
 const ANNOUNCEMENT_LIFETIME: Duration = Duration::from_mins(30);
 
 /// Tells all nodes, through this node's election daemon, that the whole site is about to shut down.
 pub fn announce_site_shutdown(root: &Sysroot) -> Result<()> {
-    files::write(
-        &root.path(ANNOUNCEMENT_FILE),
-        serde_json::to_vec(&clock::monotonic())?,
-        0o644,
-    )
+    ANNOUNCEMENT_FILE.write(root, &clock::monotonic())
 }
 
 /// What this node knows of a shutdown. The files are on a tmpfs, so reading them cannot stall the
 /// daemon.
 pub(super) fn detect_shutdown(root: &Sysroot) -> Option<ShutdownScope> {
-    if root
-        .read_json(ANNOUNCEMENT_FILE)
+    if ANNOUNCEMENT_FILE
+        .read(root)
         .is_some_and(|at| clock::since(at) < ANNOUNCEMENT_LIFETIME)
     {
         return Some(ShutdownScope::Site);

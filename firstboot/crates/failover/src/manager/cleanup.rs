@@ -4,11 +4,12 @@
 use std::time::Duration;
 
 use anyhow::Result;
-use cias_guests::failover_context::{LastError, lock};
+use cias_guests::failover_context::lock;
 use cias_host::files;
 use cias_host::system::System;
 use cias_notify::Event;
 use cias_notify::event::EventKind;
+use cias_state::repeated_error::RepeatedError;
 use cias_storage::moosefs::rival::ChunkQuarantine;
 use cias_storage::moosefs::{history, retention};
 
@@ -18,11 +19,11 @@ const CLEANUP_INTERVAL: Duration = Duration::from_secs(20);
 
 /// Runs until the process must exit.
 pub(super) fn run(manager: &FailoverManager) {
-    let mut last_error = LastError::default();
-    let mut last_index_error = LastError::default();
+    let mut last_error = RepeatedError::default();
+    let mut last_index_error = RepeatedError::default();
     while !manager.node.must_exit() {
         let indexed = history::update_index(&manager.node.root, &mut lock(&manager.log_index));
-        last_index_error.log_if_new(manager, "change logs", indexed);
+        manager.log_if_new(&mut last_index_error, "change logs", indexed);
 
         std::thread::sleep(CLEANUP_INTERVAL);
         // The error is passed through as a value, so that it is logged once and not at each
@@ -30,7 +31,7 @@ pub(super) fn run(manager: &FailoverManager) {
         let result = manager
             .with_log(|system| Ok(delete_surplus(manager, system)))
             .flatten();
-        last_error.log_if_new(manager, "cleanup", result);
+        manager.log_if_new(&mut last_error, "cleanup", result);
     }
 }
 

@@ -41,15 +41,14 @@ use cias_cluster::voting::view::{
 use cias_election::master::message::Term;
 use cias_election::master::metadata::{MetadataPosition, QuorumState};
 use cias_election::master::state::ElectorPhase;
-use cias_guests::failover_context::{
-    FailoverContext, GUEST_POLL_INTERVAL, LastError, SECOND, lock,
-};
+use cias_guests::failover_context::{FailoverContext, GUEST_POLL_INTERVAL, SECOND, lock};
 use cias_guests::hosting;
 use cias_guests::takeover::absence::AbsenceTracker;
 use cias_host::system::{Sysroot, System};
 use cias_host::{clock, files};
 use cias_notify::{Event, alerts};
 use cias_platform::fencing;
+use cias_state::repeated_error::RepeatedError;
 use cias_state::shared_storage::SharedStorage;
 use cias_storage::moosefs::daemon::{MfsDaemon, services_were_stopped};
 use cias_storage::moosefs::dialect::Dialect;
@@ -135,7 +134,7 @@ pub fn run(root: &Sysroot) -> Result<()> {
             None => role_only::reconcile(&manager, view),
         });
         let released = quorum::data_disk::set_waiting(&manager, false);
-        LastError::default().log_if_new(&manager, "data disk", released);
+        manager.log_if_new(&mut RepeatedError::default(), "data disk", released);
         Ok(())
     })
 }
@@ -203,7 +202,7 @@ impl FailoverManager {
     /// Calls `poll` with the election daemon's last view, even a stale one, until this process must
     /// exit. Nothing is called before the nodes vote. `job` names the loop in the log.
     fn poll_election(&self, job: &str, mut poll: impl FnMut(&ElectorView) -> Result<()>) {
-        let mut last_error = LastError::default();
+        let mut last_error = RepeatedError::default();
         while !self.node.must_exit() {
             let cpu_time_before = clock::thread_cpu_time();
             let Some(view) =
@@ -220,7 +219,7 @@ impl FailoverManager {
                 }
                 Err(_) => RETRY_PAUSE,
             };
-            last_error.log_if_new(self, &format!("{job}: will retry"), result);
+            self.log_if_new(&mut last_error, &format!("{job}: will retry"), result);
             std::thread::sleep(pause);
         }
     }

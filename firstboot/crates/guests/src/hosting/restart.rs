@@ -19,6 +19,7 @@ use cias_notify::event::EventKind;
 use cias_platform::fencing;
 use cias_platform::guests::config::{self, GuestConfig};
 use cias_platform::guests::{GuestKind, commands, ha, host, local};
+use cias_platform::json_file::{JsonFile, Replaceable};
 use serde::{Deserialize, Serialize};
 
 use crate::failover_context::{FailoverContext, lock};
@@ -26,7 +27,8 @@ use crate::local::control;
 use crate::moves::{self, GuestOwnership, timeline_line};
 use crate::set_aside::superseded;
 
-const RUNNING_GUESTS_FILE: &str = "/var/lib/cias/running-guests.json";
+static RUNNING_GUESTS_FILE: JsonFile<RunningGuestsRecord, Replaceable> =
+    JsonFile::local("/var/lib/cias/running-guests.json", 0o644);
 
 /// Exists once the record from the previous boot has been acted on.
 const RESTART_DONE_MARKER: &str = "/run/cias/guests-restarted";
@@ -49,24 +51,6 @@ pub(crate) struct RunningGuestsRecord {
     reset_reason: Option<String>,
 }
 
-impl RunningGuestsRecord {
-    fn read(root: &Sysroot) -> Result<Self> {
-        match root.try_read_json(RUNNING_GUESTS_FILE) {
-            // A damaged record never heals, and must not keep a new one from being written.
-            Err(error) if error.is::<serde_json::Error>() => Ok(Self::default()),
-            record => Ok(record?.unwrap_or_default()),
-        }
-    }
-
-    fn write(&self, root: &Sysroot) -> Result<()> {
-        files::write(
-            &root.path(RUNNING_GUESTS_FILE),
-            serde_json::to_vec(self)?,
-            0o644,
-        )
-    }
-}
-
 /// The guests that run here, without those that only vzdump has started.
 fn running_guests(root: &Sysroot, view: &ElectorView) -> BTreeSet<u32> {
     let all = GuestKind::ALL
@@ -81,7 +65,7 @@ fn running_guests(root: &Sysroot, view: &ElectorView) -> BTreeSet<u32> {
 pub(super) fn poll(context: &Arc<FailoverContext>, view: &ElectorView) -> Result<()> {
     let root = &context.node.root;
     if !root.try_exists(RESTART_DONE_MARKER)? {
-        let record = RunningGuestsRecord::read(root)?;
+        let record = RUNNING_GUESTS_FILE.read_or_default(root)?;
         if record != RunningGuestsRecord::default() {
             if !view.fencing.heartbeat.has_lease {
                 return Ok(());
@@ -89,13 +73,13 @@ pub(super) fn poll(context: &Arc<FailoverContext>, view: &ElectorView) -> Result
 
             context.proven_members()?;
             restart_recorded_guests(context, &view.status.name, &record)?;
-            RunningGuestsRecord::default().write(root)?;
+            RUNNING_GUESTS_FILE.write(root, &RunningGuestsRecord::default())?;
         }
         files::write(&root.path(RESTART_DONE_MARKER), "", 0o644)?;
     }
 
     let _record_lock = lock(&RECORD_LOCK);
-    let record = RunningGuestsRecord::read(root)?;
+    let record = RUNNING_GUESTS_FILE.read_or_default(root)?;
     // A clean shutdown disarms the watchdog, and after it no guest is to be restarted.
     let guests = if view.fencing.is_watchdog_armed {
         running_guests(root, view)
@@ -110,7 +94,7 @@ pub(super) fn poll(context: &Arc<FailoverContext>, view: &ElectorView) -> Result
         guests,
         reset_reason: None,
     };
-    updated.write(root)
+    RUNNING_GUESTS_FILE.write(root, &updated)
 }
 
 /// Resets this node because the guests in `taken` run elsewhere. Its mounts may hold writes of
@@ -170,10 +154,10 @@ pub fn reset_node(
 
 fn record_reset(root: &Sysroot, guests: &BTreeSet<u32>, reason: String) -> Result<()> {
     let _record_lock = lock(&RECORD_LOCK);
-    let mut record = RunningGuestsRecord::read(root)?;
+    let mut record = RUNNING_GUESTS_FILE.read_or_default(root)?;
     record.guests.extend(guests);
     record.reset_reason = Some(reason);
-    record.write(root)
+    RUNNING_GUESTS_FILE.write(root, &record)
 }
 
 /// Prepares the old copies of restored VMs with only local disks for a clean shutdown, because
@@ -357,7 +341,10 @@ mod tests {
     fn a_damaged_record_is_replaced_but_not_an_unreadable_one() {
         for (entry, is_replaced) in [("= {", true), ("-> running-guests.json", false)] {
             let tree = Tree::from_text(&format!("{RUNNING_GUESTS_FILE} {entry}\n"));
-            assert_eq!(RunningGuestsRecord::read(&tree.root()).is_ok(), is_replaced);
+            assert_eq!(
+                RUNNING_GUESTS_FILE.read_or_default(&tree.root()).is_ok(),
+                is_replaced
+            );
             let recorded = record_reset(&tree.root(), &[101].into(), String::new());
             assert_eq!(recorded.is_ok(), is_replaced);
         }

@@ -5,8 +5,9 @@
 use std::time::Duration;
 
 use anyhow::Result;
-use cias_guests::failover_context::{LastError, lock};
+use cias_guests::failover_context::lock;
 use cias_host::clock;
+use cias_state::repeated_error::RepeatedError;
 use cias_state::role;
 use cias_storage::moosefs::daemon::MfsDaemon;
 use cias_storage::moosefs::quorum::{DataDiskProgress, QuorumRule, RULE_FILE};
@@ -53,7 +54,7 @@ impl DataDiskPolicy {
 /// Runs until the process must exit, also on a founder that does not vote.
 pub(crate) fn run(manager: &FailoverManager) {
     let mut policy = DataDiskPolicy::default();
-    let mut last_error = LastError::default();
+    let mut last_error = RepeatedError::default();
     let mut waited = false;
 
     while !manager.node.must_exit() {
@@ -64,7 +65,7 @@ pub(crate) fn run(manager: &FailoverManager) {
 
         let waits = policy.should_wait(now);
         let result = set_waiting(manager, waits);
-        last_error.log_if_new(manager, "data disk: will retry", result);
+        manager.log_if_new(&mut last_error, "data disk: will retry", result);
 
         // The server reads a changed rule when it is queried, so that happens at once.
         if waits == waited {
