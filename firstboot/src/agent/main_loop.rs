@@ -31,16 +31,16 @@ use cias_host::{files, interfaces};
 use cias_notify::MailRateLimiter;
 use cias_site::Site;
 use cias_state::agent::AgentState;
+use cias_state::backoff::Backoff;
+use cias_state::reporter::Reporter;
 use cias_state::runtime::{DroppedFrames, HeardLeader, IDENTITY_CONFIRMED_MARKER, RuntimeStatus};
 use cias_state::{port_delay, role};
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
-use super::backoff::Backoff;
 use super::job::Job;
 use super::ledger_worker::{LedgerClient, LedgerWorker};
 use super::notifier::{AgentNotice, Notifier};
-use super::reporter::Reporter;
 use super::restart_trigger::RestartTrigger;
 use super::supervisor::{Supervisor, SupervisorHandle};
 use super::vip::VipState;

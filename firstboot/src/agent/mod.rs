@@ -10,22 +10,13 @@
 //! to its log file, by [`logging::record_error`].
 
 mod address_pool;
-
-mod corosync_restart;
-mod corosync_watcher;
-mod disk_watcher;
-mod fastest_nic;
-mod gateway_restart;
-mod ha_reset;
 mod job;
 mod ledger_worker;
 mod main_loop;
-mod nic_watcher;
 mod notifier;
 mod old_media;
 mod other_platform;
 mod periodic;
-mod reporter;
 mod restart_trigger;
 mod supervisor;
 mod vip;
@@ -50,17 +41,17 @@ use cias_host::wait::Wait;
 use cias_host::{files, logging};
 use cias_machine::eligibility;
 use cias_machine::facts::{ServerFacts, minimum};
+use cias_operations::watch;
+use cias_setup::bond::nic_watcher;
 use cias_setup::identity::hardware;
 use cias_site::installed;
-use cias_state::backoff;
 use cias_state::journal::{self, NodeRole};
 use cias_state::pause::LEFT_MARKER;
+use cias_state::reporter::Reporter;
 use cias_state::role::is_voting;
 use cias_state::{agent, runtime};
 use cias_storage::recovery::copier;
 use nix::fcntl::Flock;
-
-use self::reporter::Reporter;
 
 const AGENT_LOG: &str = "/var/log/cias/agent.log";
 /// The running agent holds the lock on this file.
@@ -98,7 +89,7 @@ pub fn run(options: &AgentOptions) -> Result<()> {
     let had_site = installed::load(root).is_ok();
     periodic::start(root);
     copier::start(root);
-    corosync_watcher::start(root);
+    watch::corosync::start(root);
     let _vip_monitor = vip_monitor::start(root, options.time_scale);
     let Err(error) = build_agent(options).and_then(|mut agent| agent.run(&interrupt)) else {
         return Ok(());
@@ -143,10 +134,7 @@ fn build_agent(options: &AgentOptions) -> Result<main_loop::Agent<'_>> {
     let runner = cias_platform::programs::runner();
     let restart_trigger = restart_trigger::RestartTrigger::capture(root);
     let site = installed::load(root)?;
-    periodic::start_for_gateway(root, &site, options.time_scale);
-    periodic::start_for_networks(root, &site);
-    periodic::start_for_storage(root, &site);
-    periodic::start_for_ceph(root, &site);
+    periodic::start_for_site(root, &site, options.time_scale);
 
     let facts = ServerFacts::gather_with_rules(root, &runner, &site.network.ports);
     let shortcomings =

@@ -29,6 +29,7 @@ pub mod qdevice;
 pub mod remote;
 pub mod root_keys;
 pub mod site_file;
+pub mod tasks;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 pub mod voting;

@@ -30,6 +30,7 @@ pub mod planner;
 pub mod restore;
 pub mod set_aside;
 pub mod takeover;
+pub mod tasks;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 #[cfg(test)]

@@ -11,6 +11,7 @@
 mod journal;
 pub mod schedule;
 mod script;
+pub mod tasks;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 

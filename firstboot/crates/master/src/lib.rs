@@ -16,6 +16,7 @@ pub mod management_files;
 pub mod role;
 pub mod services;
 pub mod step_down;
+pub mod tasks;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 pub mod transitions;

@@ -17,6 +17,7 @@ pub mod rejoin;
 pub mod run;
 pub mod site_file;
 pub mod start_over;
+pub mod tasks;
 
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;

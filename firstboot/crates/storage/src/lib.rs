@@ -12,6 +12,7 @@ pub mod disks;
 mod migrations;
 pub mod moosefs;
 pub mod recovery;
+pub mod tasks;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 pub mod zfs_root;

@@ -17,11 +17,11 @@ use cias_machine::eligibility::PINNED_PRIORITY;
 use cias_master::ActionOutcome;
 use cias_notify::event::FOREIGN_VRRP_REMEDY;
 use cias_state::agent::{SavedOffer, StopReason};
+use cias_state::backoff::Backoff;
 use cias_state::runtime::RUN_SUCCESS_PREFIX;
 use cias_state::{engine, journal, pause, role};
 
 use super::Agent;
-use crate::agent::backoff::Backoff;
 use crate::agent::job::{Job, JobKind};
 use crate::agent::notifier::AgentNotice;
 use crate::agent::other_platform;

@@ -10,6 +10,7 @@ mod import;
 pub mod last_run;
 pub mod monitor;
 pub mod probe;
+pub(crate) mod restart;
 pub mod rotation;
 pub(crate) mod seed;
 mod setup;

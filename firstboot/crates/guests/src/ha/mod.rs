@@ -4,4 +4,5 @@ pub mod dead_mount;
 pub mod ha_manager;
 pub mod ha_resources;
 pub mod placements;
+pub(crate) mod reset_mail;
 pub mod storage_outage;

@@ -27,6 +27,7 @@ use crate::local::control;
 use crate::moves::{self, GuestOwnership, timeline_line};
 use crate::set_aside::superseded;
 
+/// A damaged record must not keep a new one from being written.
 static RUNNING_GUESTS_FILE: JsonFile<RunningGuestsRecord, Replaceable> =
     JsonFile::local("/var/lib/cias/running-guests.json", 0o644);
 

@@ -1,11 +1,15 @@
-//! `cias watch`: runs a watcher once. The agent repeats each watcher at its interval.
+//! `cias watch`: runs a watcher once. The agent repeats each watcher at its interval ([`tasks`]), and
+//! restarts the cluster's daemons when they fail ([`corosync`]).
 
+pub mod corosync;
+mod corosync_restart;
 mod health;
 pub(crate) mod mounts;
 mod nodes;
 pub(crate) mod power;
 mod power_signs;
 mod qdevice;
+pub mod tasks;
 
 use std::time::Duration;
 
@@ -42,7 +46,7 @@ pub enum Watcher {
 
 impl Watcher {
     /// The watchers that every site needs.
-    pub const ALWAYS: [Self; 5] = [
+    const ALWAYS: [Self; 5] = [
         Self::Nodes,
         Self::Power,
         Self::Mounts,
@@ -62,7 +66,7 @@ impl Watcher {
         }
     }
 
-    pub fn interval(self) -> Duration {
+    fn interval(self) -> Duration {
         match self {
             Self::Power | Self::Mounts => Duration::from_mins(3),
             Self::Nodes | Self::Health | Self::Scrub => Duration::from_mins(5),

@@ -1,6 +1,8 @@
 //! Reads and changes the members of the LAN's bond, in the running kernel and for the next boot.
 
 pub mod decide;
+mod fastest_nic;
+pub mod nic_watcher;
 
 use anyhow::{Context, Result, ensure};
 use cias_cluster::bond::{attribute, master_of, write_bonding};

@@ -19,6 +19,7 @@ pub mod detect;
 pub mod dialect;
 pub mod direct_io;
 pub mod disk_faults;
+pub(crate) mod disk_watcher;
 pub mod diskless;
 pub mod file_health;
 pub mod file_users;

@@ -7,12 +7,13 @@ use cias_host::clock;
 use cias_host::system::{Sysroot, System};
 use cias_platform::programs::quiet_runner;
 use cias_state::journal;
-use cias_storage::moosefs::chunks::MetadataClient;
-use cias_storage::moosefs::daemon::MfsDaemon;
-use cias_storage::moosefs::disk_faults::{self, DiskFault};
-use cias_storage::moosefs::rival;
 
-pub(super) const DISK_CHECK_INTERVAL: Duration = Duration::from_secs(10);
+use crate::moosefs::chunks::MetadataClient;
+use crate::moosefs::daemon::MfsDaemon;
+use crate::moosefs::disk_faults::{self, DiskFault};
+use crate::moosefs::rival;
+
+pub(crate) const DISK_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Taking a disk back interrupts the node's other disks, and the disk may fail again at once.
 const TAKE_BACK_INTERVAL: Duration = Duration::from_hours(1);
@@ -28,7 +29,7 @@ const COPY_PATIENCE: Duration = Duration::from_mins(2);
 const MAX_WAIT_FOR_COPYING: Duration = Duration::from_mins(5);
 
 #[derive(Default)]
-pub(super) struct DiskWatcher {
+pub(crate) struct DiskWatcher {
     faults: Vec<DiskFault>,
     /// A monotonic time.
     taken_back_at: Option<Duration>,
@@ -41,7 +42,7 @@ pub(super) struct DiskWatcher {
 }
 
 impl DiskWatcher {
-    pub(super) fn check(&mut self, root: &Sysroot) -> Result<()> {
+    pub(crate) fn check(&mut self, root: &Sysroot) -> Result<()> {
         let faults = disk_faults::query(root, journal::read_identity(root)?.address)?;
         if faults.is_empty() && self.missing_at_take_back == 0 {
             self.faults.clear();

@@ -10,18 +10,18 @@ use cias_host::text::line;
 /// Facility daemon, severity notice (RFC 3164, 4.1.1).
 const SYSLOG_PRIORITY: u8 = (3 << 3) | 5;
 
-pub(crate) struct Reporter<'a> {
+pub struct Reporter<'a> {
     root: &'a Sysroot,
 }
 
 impl<'a> Reporter<'a> {
-    pub(crate) fn new(root: &'a Sysroot) -> Self {
+    pub fn new(root: &'a Sysroot) -> Self {
         Self { root }
     }
 
     /// Control characters are escaped first, because the message may quote what came from the
     /// network.
-    pub(crate) fn announce(&self, message: &str) {
+    pub fn announce(&self, message: &str) {
         let message = line(message);
         log::info!("agent: {message}");
         // Whoever started the agent in a terminal has just read the message there.

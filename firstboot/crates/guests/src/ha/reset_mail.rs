@@ -13,7 +13,7 @@ use cias_site::Site;
 const CHECKED_MARKER: &str = "/run/cias/ha-reset-checked";
 
 /// Needs no quorum, which the node may still lack.
-pub(super) fn mail_once(system: &System, site: &Site) -> Result<()> {
+pub(crate) fn mail_once(system: &System, site: &Site) -> Result<()> {
     let root = &system.root;
     if root.try_exists(CHECKED_MARKER)? {
         return Ok(());

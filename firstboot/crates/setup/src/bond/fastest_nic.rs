@@ -16,9 +16,9 @@ use cias_host::interfaces::BOND;
 use cias_host::system::Sysroot;
 use cias_machine::facts::ServerFacts;
 use cias_site::Site;
+use cias_state::reporter::Reporter;
 
 use super::nic_watcher::ROUND_DURATION;
-use super::reporter::Reporter;
 
 /// A NIC that drops frames from the bond's own address is recognised in the third round.
 const PROBE_ROUNDS: usize = 4;

@@ -21,7 +21,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 const PAUSE_AFTER_ATTEMPT: Duration = Duration::from_secs(20);
 
 /// Starts the threads, which end with the process.
-pub(crate) fn start(root: &Sysroot) {
+pub fn start(root: &Sysroot) {
     spawn_watcher(root, StackFault::CorosyncEnded, has_corosync_died);
     let mut errors = RepeatedError::default();
     spawn_watcher(root, StackFault::PmxcfsEnded, move |system| {

@@ -17,7 +17,6 @@ use cias_host::files;
 use cias_host::outcome::ErrorClass;
 use cias_host::system::{Sysroot, System};
 use cias_master::step_down::read_stop_reason;
-use cias_operations::common::node_lock::OPERATION_LOCK_FILE;
 use cias_platform::cluster::daemon::{self, KEEP_STOPPED_MARKER};
 use cias_platform::cluster::{self, conf, liveness, pmxcfs_crash, stack};
 use cias_platform::pmxcfs;
@@ -25,6 +24,8 @@ use cias_site::Site;
 use cias_state::backoff::Backoff;
 use cias_state::{journal, pause};
 use nix::fcntl::Flock;
+
+use crate::common::node_lock::OPERATION_LOCK_FILE;
 
 /// For how long a node that has just come online may lack the quorum that the others see.
 const QUORUM_GRACE: Duration = Duration::from_secs(10);

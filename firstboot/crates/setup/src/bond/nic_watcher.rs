@@ -12,15 +12,15 @@ use cias_election::founder::timing::DiscoveryTiming;
 use cias_host::interfaces::BOND;
 use cias_host::system::{Sysroot, System};
 use cias_machine::facts::ServerFacts;
-use cias_setup::bond;
-use cias_setup::bond::decide::{BondAction, NicView, decide};
-use cias_setup::identity::hardware;
 use cias_site::Site;
 use cias_state::journal;
 use cias_state::repeated_error::RepeatedError;
+use cias_state::reporter::Reporter;
 
 use super::fastest_nic::FastestNicSelector;
-use super::reporter::Reporter;
+use crate::bond;
+use crate::bond::decide::{BondAction, NicView, decide};
+use crate::identity::hardware;
 
 pub(super) const ROUND_DURATION: Duration = Duration::from_secs(1);
 const IDLE_INTERVAL: Duration = Duration::from_secs(3);
@@ -29,7 +29,7 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(3);
 const ROUNDS_PER_STANDBY_TURN: usize = 3;
 
 /// Starts the thread, which ends with the process.
-pub(super) fn start(root: &Sysroot, site: &Site, facts: &ServerFacts, time_scale: u32) {
+pub fn start(root: &Sysroot, site: &Site, facts: &ServerFacts, time_scale: u32) {
     let mut watcher = NicWatcher {
         site: site.clone(),
         facts: facts.clone(),

@@ -6,10 +6,6 @@ use std::time::Duration;
 use anyhow::Result;
 use cias_cluster::voting::view::ElectorView;
 use cias_gateway::vm::GATEWAY_VM_ID;
-use cias_guests::gateway::last_run::LastRun;
-use cias_guests::gateway::vm;
-use cias_guests::moves;
-use cias_guests::takeover::site_maintenance;
 use cias_host::system::{Sysroot, System};
 use cias_notify::Event;
 use cias_notify::event::EventKind;
@@ -22,7 +18,12 @@ use cias_state::journal;
 use cias_state::role::MasterRole;
 use cias_storage::moosefs::daemon::services_were_stopped;
 
-pub(super) const CRASH_CHECK_INTERVAL: Duration = Duration::from_secs(2);
+use crate::gateway::last_run::LastRun;
+use crate::gateway::vm;
+use crate::moves;
+use crate::takeover::site_maintenance;
+
+pub(crate) const CRASH_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The pauses begin again with the shortest once no restart was needed for this long.
 const STABLE_TIME: Duration = Duration::from_mins(30);
@@ -30,7 +31,7 @@ const STABLE_TIME: Duration = Duration::from_mins(30);
 const QUORUM_PROOF_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
-pub(super) struct GatewayRestarter {
+pub(crate) struct GatewayRestarter {
     backoff: Backoff,
     /// By the runner's clock.
     next_attempt: Duration,
@@ -38,7 +39,7 @@ pub(super) struct GatewayRestarter {
 
 impl GatewayRestarter {
     /// Starts the VM if it has crashed, and nothing else has a claim on it.
-    pub(super) fn check(&mut self, system: &System, site: &Site) -> Result<()> {
+    pub(crate) fn check(&mut self, system: &System, site: &Site) -> Result<()> {
         let root = &system.root;
         let last_run = LastRun::read(root)?;
         if last_run == LastRun::Stopped && has_left_this_node(root)? {
@@ -139,7 +140,6 @@ mod tests {
     use cias_cluster::testing::voting::single_voter_view;
     use cias_cluster::voting::view;
     use cias_election::master::state::ElectorPhase;
-    use cias_guests::testing::site;
     use cias_host::runner::Runner;
     use cias_host::testing::Tree;
     use cias_host::testing::cluster::{join, put};
@@ -148,6 +148,7 @@ mod tests {
     use cias_state::role::{ELECTOR_VIEW_FILE, VOTES_FILE};
 
     use super::*;
+    use crate::testing::site;
 
     const CONFIG: &str = "/etc/pve/nodes/m/qemu-server/100.conf";
     const LAST_RUN: &str = "/run/cias/gateway-run.json";
