@@ -155,7 +155,7 @@ mod tests {
             ("storage:nas@a", PromiseState::Failed, Some(false), false),
             ("storage:nas@a", PromiseState::Pending, Some(false), false),
             ("storage:nas@a", PromiseState::Failed, Some(true), true),
-            // A node of release 0.5.0.
+            // ONLY-FOR-0.5.0: its nodes do not say.
             ("storage:nas@a", PromiseState::Failed, None, false),
             ("storage:nas@a", PromiseState::Pending, None, true),
             ("write@a", PromiseState::Failed, None, true),

@@ -86,10 +86,10 @@ pub struct JoinWelcome {
     pub host_keys: Vec<String>,
     /// Name of the cluster.
     pub cluster: String,
-    /// A warning for the administrator at the node. Older Masters send none.
+    /// A warning for the administrator at the node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub warning: Option<String>,
-    /// The Master's addresses on corosync's links. Older Masters send none.
+    /// The Master's addresses on corosync's links.
     #[serde(default, skip_serializing_if = "LinkAddresses::is_empty")]
     pub links: LinkAddresses,
 }
