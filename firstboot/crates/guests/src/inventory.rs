@@ -9,6 +9,7 @@ use cias_host::system::Sysroot;
 use cias_platform::cluster::liveness;
 use cias_platform::guests::config::{self, DiskSharing, GuestConfig};
 use cias_platform::guests::{GuestKind, host, snippets};
+use cias_platform::json_file::{JsonFile, Replaceable};
 use cias_platform::{pmxcfs, replication};
 
 use crate::moves::{self, MoveRecord};
@@ -66,32 +67,29 @@ pub fn for_target(root: &Sysroot, guest: Guest, name: &str) -> Result<Inventory>
 fn target_node(root: &Sysroot, name: &str, all_bridges: &BTreeSet<String>) -> Result<TargetNode> {
     let mut storages = config::read_storages(root)?;
     storages.retain(|_, storage| !storage.is_usable_on(name));
-    let bridges = published_bridges(root, name)?;
+    let bridges = bridges_file(name).read(root)?;
     Ok(TargetNode {
         free_mib: 0,
         missing_storages: storages.into_keys().collect(),
         missing_bridges: bridges.map_or_default(|own| all_bridges - &own),
-        snippets: published_list(root, &pmxcfs::cias::node_snippets(name))?,
+        snippets: snippets_file(name).read(root)?,
     })
 }
 
-fn published_bridges(root: &Sysroot, node: &str) -> Result<Option<BTreeSet<String>>> {
-    published_list(root, &pmxcfs::cias::node_bridges(node))
+/// A node may have published no list yet. A damaged one must not stop a failover either.
+fn bridges_file(node: &str) -> JsonFile<BTreeSet<String>, Replaceable> {
+    JsonFile::shared_at(pmxcfs::cias::node_bridges(node))
 }
 
-/// `None` for a node that has published none yet. A damaged list must not stop a failover either.
-fn published_list(root: &Sysroot, file: &str) -> Result<Option<BTreeSet<String>>> {
-    match root.try_read_json(file) {
-        Err(error) if error.is::<serde_json::Error>() => Ok(None),
-        read => read,
-    }
+fn snippets_file(node: &str) -> JsonFile<BTreeSet<String>, Replaceable> {
+    JsonFile::shared_at(pmxcfs::cias::node_snippets(node))
 }
 
 /// A name that no node lists is of a kind that we do not recognise, and keeps no guest from moving.
 fn bridges_of_any_node(root: &Sysroot) -> Result<BTreeSet<String>> {
     let mut bridges = BTreeSet::new();
     for node in pmxcfs::node_names(root) {
-        bridges.extend(published_bridges(root, &node)?.unwrap_or_default());
+        bridges.extend(bridges_file(&node).read_or_default(root)?);
     }
     Ok(bridges)
 }
@@ -107,22 +105,21 @@ pub(crate) fn publish_bridges(root: &Sysroot, own_name: &str) -> Result<()> {
     let bridges: BTreeSet<String> = interfaces.into_iter().filter(is_bridge).collect();
 
     // Without any bridge, the network is being restarted.
-    let is_published = published_bridges(root, own_name)?.as_ref() == Some(&bridges);
+    let is_published = bridges_file(own_name).read(root)?.as_ref() == Some(&bridges);
     if bridges.is_empty() || is_published {
         return Ok(());
     }
-    let file = root.path(&pmxcfs::cias::node_bridges(own_name));
-    pmxcfs::write_shared(&file, serde_json::to_vec(&bridges)?)
+    bridges_file(own_name).write(root, &bridges)
 }
 
 /// Tells the other nodes which snippets this one has on its local storages. Needs quorum.
 pub fn publish_snippets(root: &Sysroot, own_name: &str) -> Result<()> {
-    let file = pmxcfs::cias::node_snippets(own_name);
+    let file = snippets_file(own_name);
     let snippets = snippets::list_local(root)?;
-    if published_list(root, &file)?.as_ref() == Some(&snippets) || !liveness::is_writable(root) {
+    if file.read(root)?.as_ref() == Some(&snippets) || !liveness::is_writable(root) {
         return Ok(());
     }
-    pmxcfs::write_shared(&root.path(&file), serde_json::to_vec(&snippets)?)
+    file.write(root, &snippets)
 }
 
 /// The memory in MiB of the guests that run on `node`, or are on their way to it. We add it up
