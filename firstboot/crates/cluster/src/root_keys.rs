@@ -156,7 +156,7 @@ pub fn remove_backup(root: &Sysroot) -> Result<()> {
 ///
 /// `last_seen` carries the file's text from one call to the next. The file is only changed once it
 /// is at rest, because an editor that saves it empties it first.
-pub fn keep_node_authorized(
+pub(crate) fn keep_node_authorized(
     root: &Sysroot,
     name: &str,
     keys: &NodeSshKeys,

@@ -11,7 +11,7 @@ use cias_state::journal;
 use cias_state::role::MasterRole;
 
 /// Updates the nodes and NAS servers that `router.toml` lists, if this node is the Master.
-pub fn sync_router_members(root: &Sysroot, site: &Site) -> Result<()> {
+pub(crate) fn sync_router_members(root: &Sysroot, site: &Site) -> Result<()> {
     let role = journal::read(root)?.and_then(|state| state.role);
     let peers = peers::all(root)?.into_iter();
     let nodes: Vec<SiteHost> = peers

@@ -29,7 +29,7 @@ const FINGERPRINT_BYTES: usize = 6;
 
 /// Sends one message about the entries that have expired since the last call, if this node is the
 /// Master. Disabled entries do not count.
-pub fn mail_expired_entries(system: &System, site: &Site) -> Result<()> {
+pub(crate) fn mail_expired_entries(system: &System, site: &Site) -> Result<()> {
     let root = &system.root;
     let role = journal::read(root)?.and_then(|state| state.role);
     if !MasterRole::of(root, role).is_master() || !liveness::is_writable(root) {

@@ -10,7 +10,7 @@ static LAST_RUN_FILE: JsonFile<LastRun, Strict> =
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum LastRun {
+pub(crate) enum LastRun {
     #[default]
     Unknown,
     /// The agent has connected to the VM's monitor, and has not seen it end.

@@ -71,7 +71,7 @@ impl Step for AddMonitor {
 }
 
 /// If the VM runs here with the monitor, blocks until its process ends, and records how it did.
-pub fn wait_for_exit(root: &Sysroot) -> Result<()> {
+pub(crate) fn wait_for_exit(root: &Sysroot) -> Result<()> {
     let Some(process) = vm::process(root) else {
         return Ok(());
     };

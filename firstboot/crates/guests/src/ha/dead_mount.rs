@@ -23,7 +23,7 @@ use nix::unistd::Pid;
 
 use crate::local::processes;
 
-pub fn end_ha_vms_without_disks(root: &Sysroot) -> Result<()> {
+pub(crate) fn end_ha_vms_without_disks(root: &Sysroot) -> Result<()> {
     if ha_vms_without_disks(root)?.is_empty() {
         return Ok(());
     }

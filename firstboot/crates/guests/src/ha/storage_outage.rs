@@ -58,7 +58,7 @@ const MILD_TROUBLES: [&str; 2] = [WRITE_PROBLEM, STORAGES_PROBLEM];
 
 /// A trouble is the id of a problem that this node's probes see, even if it is too new to count.
 #[derive(Default)]
-pub struct HaRestarter {
+pub(crate) struct HaRestarter {
     /// The agent's first look, before which any storage may have been away.
     began_at: Option<Duration>,
     /// When each trouble was last seen.

@@ -25,7 +25,7 @@ use cias_storage::backup::archive_names::{self, KEPT_INFIX};
 use super::archive;
 
 /// Shorter than creating a guest and backing it up.
-pub const REUSED_ID_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+pub(crate) const REUSED_ID_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Each [`GuestIdentity::key`] whose archives have been looked through.
 static CHECKED_FILE: JsonFile<BTreeSet<String>, Lenient> =
@@ -72,7 +72,7 @@ impl GuestIdentity {
 }
 
 #[derive(Default)]
-pub struct ReusedIdWatcher {
+pub(crate) struct ReusedIdWatcher {
     /// When a key that has failed is tried again.
     retry_at: BTreeMap<String, Duration>,
 }

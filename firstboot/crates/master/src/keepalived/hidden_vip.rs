@@ -24,7 +24,7 @@ pub const HIDDEN_VIP_INTERFACE: &str = "cias-vip";
 const VIP_IN_MIGRATION_NETWORK_MARKER: &str = "/var/lib/cias/vip-in-migration-network";
 
 /// Records whether the migration network contains the VIP. Reads `/etc/pve`.
-pub fn record_migration_network(root: &Sysroot, vip: Ipv4Addr) -> Result<()> {
+pub(crate) fn record_migration_network(root: &Sysroot, vip: Ipv4Addr) -> Result<()> {
     let contains_vip = migration::configured(root)?.is_some_and(|network| network.contains(vip));
     let marker = root.path(VIP_IN_MIGRATION_NETWORK_MARKER);
     match (contains_vip, marker.exists()) {

@@ -185,7 +185,7 @@ pub(crate) fn start(system: &System, me: &str) -> Result<OperationReport> {
 }
 
 /// For the agent: starts the recorded guests for which no command will come.
-pub fn start_overdue(root: &Sysroot) -> Result<()> {
+pub(crate) fn start_overdue(root: &Sysroot) -> Result<()> {
     if !liveness::is_writable(root) || pause::ensure_not_paused(root).is_err() {
         return Ok(());
     }

@@ -187,7 +187,7 @@ pub(crate) fn prepare_sshd(system: &System, site: &Site) {
 
 /// Applies the settings that are due, for the agent. The site file is loaded each time: the agent
 /// outlives a change of it until `cias run` has ended, and must not put the old settings back.
-pub fn apply_due_settings(root: &Sysroot) -> Result<()> {
+pub(crate) fn apply_due_settings(root: &Sysroot) -> Result<()> {
     let host = cias_platform::programs::quiet_runner();
     let _muted = logging::mute();
     let system = System::new(root.clone(), &host);
@@ -206,7 +206,7 @@ pub fn apply_due_settings(root: &Sysroot) -> Result<()> {
 
 /// Updates the firewall if the nodes are no longer the `known` ones. After a failure the regular
 /// check tries again.
-pub fn admit_current_nodes(root: &Sysroot, known: &mut BTreeSet<Ipv4Addr>) -> Result<()> {
+pub(crate) fn admit_current_nodes(root: &Sysroot, known: &mut BTreeSet<Ipv4Addr>) -> Result<()> {
     admitted_nodes::learn(root)?;
     let current = admitted_nodes::addresses(root);
     if current == *known {
@@ -218,7 +218,10 @@ pub fn admit_current_nodes(root: &Sysroot, known: &mut BTreeSet<Ipv4Addr>) -> Re
 
 /// Updates the filter on guests' ports if its facts are no longer the `known` ones. After a failure
 /// the regular check tries again.
-pub fn follow_guest_ports(root: &Sysroot, known: &mut Option<GuestFilterFacts>) -> Result<()> {
+pub(crate) fn follow_guest_ports(
+    root: &Sysroot,
+    known: &mut Option<GuestFilterFacts>,
+) -> Result<()> {
     let host = cias_platform::programs::quiet_runner();
     let current = GuestFilterFacts::read(&System::new(root.clone(), &host))?;
     if current == *known {

@@ -19,7 +19,7 @@ const COPY_PREFIX: &str = "vzdumptmp";
 
 /// Ends only `rsync`. vzdump then resumes the container, deletes the copy, and goes on to the job's
 /// other guests, which would never get a backup if the whole task were ended.
-pub fn stop_if_space_is_short(root: &Sysroot) -> Result<()> {
+pub(crate) fn stop_if_space_is_short(root: &Sysroot) -> Result<()> {
     let mut copies = root.try_list_dir(TEMPORARY_DIR)?;
     copies.retain(|name| name.starts_with(COPY_PREFIX));
     if copies.is_empty() || has_reserve(root, TEMPORARY_DIR)? {

@@ -115,7 +115,7 @@ pub fn source_of_local_copy(root: &Sysroot) -> Option<String> {
 }
 
 /// Whether there is a finished archive that this node has not copied.
-pub fn is_local_copy_outdated(root: &Sysroot) -> bool {
+pub(crate) fn is_local_copy_outdated(root: &Sysroot) -> bool {
     let is_new = |name: &str| {
         source_of_local_copy(root).as_deref() != Some(name)
             && root.read_trimmed(REJECTED_ARCHIVE_FILE).as_deref() != Some(name)

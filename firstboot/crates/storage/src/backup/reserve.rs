@@ -21,10 +21,10 @@ use crate::definitions::config::{LOCAL_BACKUP_DIR, LOCAL_BACKUP_STORAGE};
 use crate::moosefs::mount_point::{MFS_MOUNT_POINT, is_moosefs_mounted};
 
 /// Short enough that a fast disk cannot use up the reserve between two checks.
-pub const RESERVE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+pub(crate) const RESERVE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The network is slower than a disk, and this check lists the processes.
-pub const SHARED_RESERVE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+pub(crate) const SHARED_RESERVE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The directories of our storages on `MooseFS`.
 const SHARED_STORAGE_DIRS: [&str; 2] = ["/mnt/mfs/a", "/mnt/mfs/backup"];
@@ -35,7 +35,7 @@ const MAX_RESERVE_BYTES: u64 = 16 << 30;
 /// Names the backup and the task that were stopped last. A second signal would interrupt its cleanup.
 const STOPPED_BACKUP_FILE: &str = "/run/cias/stopped-backup";
 
-pub fn keep_reserve_free(root: &Sysroot) -> Result<()> {
+pub(crate) fn keep_reserve_free(root: &Sysroot) -> Result<()> {
     if !root.exists(LOCAL_BACKUP_DIR) {
         return Ok(());
     }
@@ -54,7 +54,7 @@ pub fn keep_reserve_free(root: &Sysroot) -> Result<()> {
 }
 
 /// Touches the mount only during a backup, because it may hang. `was_short` is the last result.
-pub fn keep_shared_reserve_free(root: &Sysroot, was_short: &Cell<bool>) -> Result<()> {
+pub(crate) fn keep_shared_reserve_free(root: &Sysroot, was_short: &Cell<bool>) -> Result<()> {
     let is_short = is_moosefs_mounted(root)
         && running_backup(root).is_some()
         && !has_reserve(root, MFS_MOUNT_POINT)?;

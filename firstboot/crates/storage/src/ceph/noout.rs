@@ -111,7 +111,7 @@ pub fn clear(system: &System, node: &str, is_overdue: bool) -> Result<()> {
 /// On the Master: makes the flags follow the maintenance markers after an interrupted command, and
 /// clears those of a shutdown. While they agree, Ceph is not asked.
 #[derive(Default)]
-pub struct NooutKeeper {
+pub(crate) struct NooutKeeper {
     /// Since when each node has had flags without being in maintenance.
     expected_since: BTreeMap<String, Duration>,
 }

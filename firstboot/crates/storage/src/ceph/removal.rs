@@ -364,7 +364,7 @@ pub fn cancel_drain(system: &System) -> Result<()> {
 }
 
 /// Cancels the drain if another node has ended this one's maintenance.
-pub fn cancel_drain_after_maintenance(system: &System) -> Result<()> {
+pub(crate) fn cancel_drain_after_maintenance(system: &System) -> Result<()> {
     let root = &system.root;
     if !root.try_exists(DRAIN_RECORD.path())? || !liveness::is_writable(root) {
         return Ok(());

@@ -90,7 +90,7 @@ fn read_state(root: &Sysroot, device: &str) -> Result<EspState> {
 
 /// Copies the marker from `/boot` to each ESP that lacks nothing else. The install media would try
 /// to boot any ESP with a marker.
-pub fn restore_markers(system: &System) -> Result<()> {
+pub(crate) fn restore_markers(system: &System) -> Result<()> {
     let root = &system.root;
     if !root.exists(MOUNT_POINT) {
         files::create_dir(&root.path(MOUNT_POINT), 0o755)?;

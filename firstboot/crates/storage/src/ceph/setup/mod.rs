@@ -36,7 +36,7 @@ use crate::disks::record::DiskRecord;
 static PROGRESS_FILE: JsonFile<SetupProgress, Strict> =
     JsonFile::local("/run/cias/ceph-setup.json", 0o644);
 
-pub const BUSY_INTERVAL: Duration = Duration::from_secs(2);
+pub(crate) const BUSY_INTERVAL: Duration = Duration::from_secs(2);
 const IDLE_INTERVAL: Duration = Duration::from_secs(15);
 const MAX_RETRY_DELAY: Duration = Duration::from_mins(1);
 
@@ -77,7 +77,7 @@ impl SetupProgress {
 
 /// The agent's part of the setup.
 #[derive(Default)]
-pub struct CephSetup {
+pub(crate) struct CephSetup {
     /// How many passes in a row have failed.
     failures: u32,
     /// The monotonic time before which no pass begins.

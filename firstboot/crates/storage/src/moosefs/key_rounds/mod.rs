@@ -148,7 +148,7 @@ pub fn obstacles(root: &Sysroot) -> Result<Vec<(String, KeyObstacle)>> {
 }
 
 /// The part of this node, `me`, in the rounds. Without quorum it keeps what it has.
-pub fn take_part(root: &Sysroot, site: &Site, me: &str) -> Result<()> {
+pub(crate) fn take_part(root: &Sysroot, site: &Site, me: &str) -> Result<()> {
     if !liveness::is_writable(root) || is_before_first_key(root)? {
         return Ok(());
     }
