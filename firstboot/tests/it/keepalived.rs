@@ -14,7 +14,6 @@ use cias_election::founder::MachineId;
 use cias_election::founder::ledger::{LedgerEntry, LedgerState};
 use cias_host::needs_root;
 use cias_master::keepalived::conf::{VipInterface, VrrpMode, render_config};
-use cias_platform::keepalived::Keepalived2;
 use cias_site::{NodeIdentity, installed};
 use cias_state::journal::{Journal, NodeRole};
 use nix::fcntl::OFlag;
@@ -136,7 +135,7 @@ impl VrrpNode {
             self.node.path("").display()
         );
         let text = render_config(
-            cias_platform::keepalived::of(&self.node.root()),
+            cias_platform::keepalived::has_script_security(&self.node.root()),
             &installed::load(&self.node.root()).unwrap(),
             "me",
             mode,
@@ -394,7 +393,7 @@ fn keepalived_has_no_complaint_about_the_configuration_for_proxmox_ve_9() {
     for mode in [VrrpMode::Normal(50), VrrpMode::Manual] {
         // Script security refuses a program below a directory that others can write to.
         let text = render_config(
-            &Keepalived2,
+            true,
             &site,
             "me",
             mode,

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use anyhow::Result;
-use cias_platform::installer;
+use cias_platform::capabilities;
 use cias_site::{document, keys};
 
 use super::questions::{InitQuestion, Prompter};
@@ -73,7 +73,7 @@ fn read_keys(name: &str, target: &SiteTarget) -> Result<Vec<String>, String> {
     }
 
     let platform = target.family.platform();
-    let is_modern = installer::of(platform).takes_answer_file();
+    let is_modern = capabilities::of_platform(platform).has_modern_openssh;
     if !is_modern && found.iter().any(|key| keys::needs_modern_openssh(key)) {
         return Err(format!(
             "an ECDSA or RSA key, because {} knows no other",

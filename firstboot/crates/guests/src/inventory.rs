@@ -8,9 +8,9 @@ use cias_cluster::voting::view::ElectorView;
 use cias_host::system::Sysroot;
 use cias_platform::cluster::liveness;
 use cias_platform::guests::config::{self, DiskSharing, GuestConfig};
-use cias_platform::guests::{GuestKind, host, snippets};
+use cias_platform::guests::{GuestKind, snippets};
 use cias_platform::json_file::{JsonFile, Replaceable};
-use cias_platform::{pmxcfs, replication};
+use cias_platform::{capabilities, pmxcfs, replication};
 
 use crate::moves::{self, MoveRecord};
 use crate::outlook::running;
@@ -154,7 +154,7 @@ fn used_memory(
 /// those that start at boot are counted.
 pub(crate) fn container_memory(root: &Sysroot, node: &str) -> BTreeMap<u32, u64> {
     let ids = config::containers_of_node(root, node).unwrap_or_default();
-    let kind = host::of(root).container_kind();
+    let kind = capabilities::of(root).container_kind;
     ids.iter()
         .filter_map(|id| GuestConfig::read(root, &kind.config_file(node, *id)).ok())
         .filter(|container| container.starts_at_boot)

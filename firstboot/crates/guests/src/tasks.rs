@@ -6,7 +6,7 @@ use cias_gateway::serve;
 use cias_host::runner::CancelToken;
 use cias_host::system::Sysroot;
 use cias_platform::cluster::{ha_fencing, liveness};
-use cias_platform::{apt, fencing, pmxcfs};
+use cias_platform::{capabilities, pmxcfs};
 use cias_site::Site;
 use cias_site::gateway::GatewayKind;
 use cias_state::periodic::Task;
@@ -34,7 +34,7 @@ const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_mins(10);
 const LISTENER_RESTART_DELAY: Duration = Duration::from_secs(2);
 
 pub fn of_node(root: &Sysroot) -> Vec<Task> {
-    let uses_ha = !fencing::of(root).fences_guests();
+    let uses_ha = capabilities::of(root).has_ha_manager;
     vec![
         Task::new("running-guests", PUBLISH_INTERVAL, |node| {
             outlook::running::publish(node.root, &node.identity()?.name)
@@ -74,7 +74,7 @@ pub fn of_node(root: &Sysroot) -> Vec<Task> {
             HaRestarter::default(),
             |restarter, node| restarter.check(node.root),
         )
-        .only_if(root.is_real() && apt::gets_updates(root)),
+        .only_if(root.is_real() && capabilities::of(root).gets_updates),
     ]
 }
 

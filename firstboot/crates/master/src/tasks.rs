@@ -5,8 +5,8 @@ use std::time::Duration;
 use anyhow::Result;
 use cias_cluster::networks::{migration, moosefs_routes};
 use cias_host::system::Sysroot;
+use cias_platform::capabilities;
 use cias_platform::cluster::liveness;
-use cias_platform::network::pve_firewall;
 use cias_site::Site;
 use cias_state::periodic::{Task, TaskNode};
 use cias_storage::moosefs::CHUNKSERVER_PORT;
@@ -25,7 +25,7 @@ pub fn of_node(root: &Sysroot) -> Vec<Task> {
         Task::new("firewall", FIREWALL_CHECK_INTERVAL, |node| {
             firewall_rules::update(node.root)
         })
-        .only_if(pve_firewall::is_available(root)),
+        .only_if(capabilities::of(root).has_firewall),
     ]
 }
 

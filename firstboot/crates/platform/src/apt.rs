@@ -8,7 +8,7 @@ use cias_host::system::{Sysroot, System};
 use serde::{Deserialize, Serialize};
 
 use crate::release::{self, Support};
-use crate::{Platform, ceph, init};
+use crate::{ceph, init};
 
 /// All that apt and dpkg print during an installation.
 const APT_LOG: &str = "/var/log/cias/apt.log";
@@ -60,11 +60,6 @@ impl PackageChange {
             version => ceph::packages::objection(root, name, version.as_deref()),
         }
     }
-}
-
-/// Whether Proxmox and Debian still publish updates for this node's release.
-pub fn gets_updates(root: &Sysroot) -> bool {
-    Platform::of(root) == Platform::Pve9
 }
 
 /// Fetches the package lists. By default apt only warns of a repository that does not answer, and

@@ -4,49 +4,11 @@ use cias_host::system::Sysroot;
 
 use crate::{Platform, packages};
 
-/// The keywords that a node's keepalived knows.
-pub trait KeepalivedSyntax: Sync {
-    /// Whether it knows `enable_script_security` and `script_user`.
-    fn has_script_security(&self) -> bool;
-}
-
-/// keepalived 1.2.2 (docs/dev/facts.md 17).
-pub struct Keepalived1;
-
-impl KeepalivedSyntax for Keepalived1 {
-    fn has_script_security(&self) -> bool {
-        false
-    }
-}
-
-/// keepalived 2, which calls scripts without script security a violation
+/// Whether the node's keepalived knows `enable_script_security` and `script_user`. 1.2.2 does not
+/// (docs/dev/facts.md 17), and version 2 calls scripts without them a violation
 /// (docs/dev/facts-pve-9.md 6.5).
-pub struct Keepalived2;
-
-impl KeepalivedSyntax for Keepalived2 {
-    fn has_script_security(&self) -> bool {
-        true
-    }
-}
-
-/// The syntax for the node at `root`.
-pub fn of(root: &Sysroot) -> &'static dyn KeepalivedSyntax {
-    match Platform::of(root) {
-        Platform::Pve3 if !has_version_2(root) => &Keepalived1,
-        Platform::Pve3 | Platform::Pve9 => &Keepalived2,
-    }
-}
-
-/// What the node at `root` adds to its priority, from 1 to 100, in `keepalived.conf`.
-///
-/// After the third missed advertisement, keepalived waits another (256 - priority) / 256 s. With
-/// priority 50 that ends 0.6 s after the dead Master's votes are free. The shipped keepalived is
-/// patched to wait less, but Proxmox VE 9 gets Debian's.
-pub fn priority_offset(root: &Sysroot) -> u8 {
-    match Platform::of(root) {
-        Platform::Pve3 => 0,
-        Platform::Pve9 => 150,
-    }
+pub fn has_script_security(root: &Sysroot) -> bool {
+    Platform::of(root) == Platform::Pve9 || has_version_2(root)
 }
 
 /// Whether dpkg lists keepalived 2, such as the shipped one.
@@ -86,7 +48,7 @@ mod tests {
                 "/var/lib/dpkg/status = Package: {name}\\nStatus: install ok {state}\\nVersion: {version}\n"
             ));
             assert_eq!(
-                of(&tree.root()).has_script_security(),
+                has_script_security(&tree.root()),
                 wanted,
                 "{name} {version} {state}"
             );

@@ -11,7 +11,7 @@ const LOW_LEVEL_INSTALLER: &str = "/usr/bin/proxmox-low-level-installer";
 /// A release of Proxmox VE, together with the Debian that it is built on.
 ///
 /// Only this crate and the builder's ISO families tell the variants apart. All other code asks
-/// their traits.
+/// for a capability, a command or a path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Platform {
     /// Proxmox VE 3.2 on Debian 7: sysvinit, cman, OpenVZ.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use cias_host::system::{Sysroot, System};
-use cias_platform::{apt, zfs};
+use cias_platform::{capabilities, zfs};
 use cias_site::Site;
 use cias_state::periodic::{Task, TaskNode};
 use cias_state::shared_storage::SharedStorage;
@@ -32,7 +32,7 @@ const MARKER_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 const GATEWAY_COPY_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 pub fn of_node(root: &Sysroot) -> Vec<Task> {
-    let may_have_ceph = root.is_real() && apt::gets_updates(root);
+    let may_have_ceph = root.is_real() && capabilities::of(root).manages_ceph;
     vec![
         Task::new("reserve", RESERVE_CHECK_INTERVAL, |node| {
             keep_reserve_free(node.root)

@@ -18,7 +18,7 @@ use cias_guests::local::processes;
 use cias_host::runner::HostRunner;
 use cias_host::watchdog::Watchdog;
 use cias_host::{clock, files, interfaces};
-use cias_platform::fencing;
+use cias_platform::capabilities;
 use cias_state::role::ELECTOR_VIEW_FILE;
 use nix::sys::signal::Signal;
 use nix::unistd::Pid;
@@ -130,7 +130,7 @@ impl<'n> RealMachine<'n> {
             channel,
             sockets,
             firewall,
-            fences_guests: fencing::of(&node.root).fences_guests(),
+            fences_guests: capabilities::of(&node.root).fences_guests,
             watchdog: None,
             nonces: random_nonces()?,
         })

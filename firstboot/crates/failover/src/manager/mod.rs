@@ -47,7 +47,7 @@ use cias_guests::takeover::absence::AbsenceTracker;
 use cias_host::system::{Sysroot, System};
 use cias_host::{clock, files};
 use cias_notify::{Event, alerts};
-use cias_platform::fencing;
+use cias_platform::capabilities;
 use cias_state::repeated_error::RepeatedError;
 use cias_state::shared_storage::SharedStorage;
 use cias_storage::moosefs::daemon::{MfsDaemon, services_were_stopped};
@@ -154,7 +154,7 @@ fn spawn_workers(manager: &Arc<FailoverManager>, listener: TcpListener) {
         manager.spawn(|manager| quorum::run(manager));
         manager.spawn(|manager| quorum::data_disk::run(manager));
     }
-    if !fencing::of(&manager.node.root).fences_guests() {
+    if capabilities::of(&manager.node.root).has_ha_manager {
         manager.spawn(|manager| stalled_elector::run(manager));
         manager.spawn(fenced_gateway::run);
     }

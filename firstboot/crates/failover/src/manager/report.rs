@@ -14,6 +14,7 @@ use cias_guests::failover_context::lock;
 use cias_host::clock;
 use cias_host::system::Sysroot;
 use cias_master::keepalived;
+use cias_platform::capabilities;
 use cias_platform::cluster::{conf, liveness};
 use cias_state::role::{self, MasterRole};
 use cias_state::{journal, pause};
@@ -87,7 +88,7 @@ fn refresh(manager: &FailoverManager, recent_versions: &mut RecentVersions) -> R
     let keepalived_conf = root
         .read_trimmed(keepalived::conf::KEEPALIVED_CONF)
         .unwrap_or_default();
-    let offset = cias_platform::keepalived::priority_offset(root);
+    let offset = capabilities::of(root).keepalived_priority_offset;
     let priority = keepalived::conf::configured_priority(&keepalived_conf, offset);
     let has_chunks = !rival::configured_disks(root).is_empty() && !rival::is_quarantined(root);
     let serves = server_runs || manager.dialect.is_none();

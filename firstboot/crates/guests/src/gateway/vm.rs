@@ -12,9 +12,9 @@ use cias_host::system::{Sysroot, System};
 use cias_platform::cluster::durability;
 use cias_platform::guests::config::{self, GuestConfig};
 use cias_platform::guests::settings::GuestSettings;
-use cias_platform::guests::{GuestKind, commands, host, local};
+use cias_platform::guests::{GuestKind, commands, local};
 use cias_platform::json_file::{JsonFile, Strict};
-use cias_platform::pmxcfs;
+use cias_platform::{capabilities, pmxcfs};
 use cias_site::gateway::{GatewayConfig, GatewayKind};
 use cias_site::{InterfaceAddress, Site};
 use nix::unistd::Pid;
@@ -83,7 +83,7 @@ pub(super) fn present_macs(root: &Sysroot) -> Result<Option<BTreeSet<String>>> {
     };
     let guest = GuestConfig::parse(kind, GATEWAY_VM_ID, &text, &BTreeMap::new());
     let is_placeholder =
-        host::of(root).restores_over_placeholders() && config::is_placeholder(kind, &text);
+        capabilities::of(root).restores_over_placeholders && config::is_placeholder(kind, &text);
     Ok((!is_placeholder).then_some(guest.macs))
 }
 

@@ -16,9 +16,9 @@ use cias_host::wait::Wait;
 use cias_host::{clock, files};
 use cias_notify::Event;
 use cias_notify::event::EventKind;
-use cias_platform::fencing;
+use cias_platform::capabilities;
 use cias_platform::guests::config::{self, GuestConfig};
-use cias_platform::guests::{GuestKind, commands, ha, host, local};
+use cias_platform::guests::{GuestKind, commands, ha, local};
 use cias_platform::json_file::{JsonFile, Replaceable};
 use serde::{Deserialize, Serialize};
 
@@ -117,13 +117,13 @@ pub fn reset_node(
         log::warn!("the other guests will not be started again: {error:#}");
     }
 
-    let container_kind = host::of(root).container_kind();
+    let container_kind = capabilities::of(root).container_kind;
     let containers = local::containers_with_processes(root);
     // A shutdown would tell ha-manager to keep its guest stopped after the boot.
-    let ha_guests = if fencing::of(root).fences_guests() {
-        BTreeSet::new()
-    } else {
+    let ha_guests = if capabilities::of(root).has_ha_manager {
         ha::ha_manager_guests(root).unwrap_or_default()
+    } else {
+        BTreeSet::new()
     };
     let old_copies = thaw_old_copies(context, system, ownership);
     std::thread::scope(|scope| {

@@ -19,8 +19,8 @@ use cias_host::system::{Sysroot, System};
 use cias_notify::event::Event;
 use cias_platform::cluster::liveness;
 use cias_platform::cluster::members::Members;
-use cias_platform::guests::{commands, host, local};
-use cias_platform::{ceph, init, pmxcfs};
+use cias_platform::guests::{commands, local};
+use cias_platform::{capabilities, ceph, init, pmxcfs};
 use cias_site::Site;
 use cias_state::step::{EXPECTED_LONG_STEP_DURATION, Step, StepFinding};
 use cias_storage::moosefs::detect;
@@ -171,7 +171,7 @@ impl GuestStarter {
 
 /// Whether Proxmox VE starts guests on this node, and our steps have not finished since the boot.
 pub fn is_autostart_pending(root: &Sysroot) -> bool {
-    init::is_installed(root, host::of(root).guests_service())
+    init::is_installed(root, capabilities::of(root).guests_service)
         && !root.exists(autostart_state::GUESTS_STARTED_MARKER)
 }
 

@@ -5,10 +5,11 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use cias_host::files;
 use cias_host::system::{Sysroot, System};
+use cias_platform::capabilities;
 use cias_platform::cluster::durability;
 use cias_platform::guests::config::GuestConfig;
 use cias_platform::guests::volume::{Volume, VolumeRole};
-use cias_platform::guests::{GuestKind, commands, host, local};
+use cias_platform::guests::{GuestKind, commands, local};
 
 use super::processes;
 use crate::restore::reattach;
@@ -27,7 +28,7 @@ pub fn is_running(system: &System, kind: GuestKind, id: u32) -> Result<bool> {
 /// Starts a guest of this node, unless it is running.
 pub fn start(system: &System, own_name: &str, id: u32) -> Result<()> {
     let root = &system.root;
-    let container_kind = host::of(root).container_kind();
+    let container_kind = capabilities::of(root).container_kind;
     let kind = if root.try_exists(&container_kind.config_file(own_name, id))? {
         container_kind
     } else {

@@ -16,8 +16,8 @@ use cias_host::system::{Sysroot, System};
 use cias_platform::guests::config::{self, DiskSharing, GuestConfig};
 use cias_platform::guests::volume::{LOCAL_STORAGE_PATH, Volume, VolumeLocation, VolumeRole};
 use cias_platform::guests::{GuestKind, host};
-use cias_platform::replication;
 use cias_platform::storage::Storage;
+use cias_platform::{capabilities, replication};
 use cias_storage::moosefs::mount_point::shared_mounts;
 
 /// How long a shared storage may take to answer.
@@ -68,7 +68,7 @@ impl MigrationCheck {
                 volume.is_local() && volume.role == VolumeRole::Disk && !is_replicated(volume)
             });
         let can_disks_stay_in_use = guest.disk_sharing == DiskSharing::Shared
-            || (host::of(&system.root).migrates_local_disks_live() && !has_local_snapshots);
+            || (capabilities::of(&system.root).migrates_local_disks_live && !has_local_snapshots);
         let is_live = is_running && guest.kind == GuestKind::Vm && can_disks_stay_in_use;
         let mut inspection = GuestInspection {
             system,
@@ -116,7 +116,7 @@ impl GuestInspection<'_> {
         }
 
         // The volumes that are copied, by name, with their files.
-        let lists_storages = host::of(&self.system.root).migrates_by_listing_storages();
+        let lists_storages = capabilities::of(&self.system.root).migrates_by_listing_storages;
         let mut copied = if lists_storages {
             self.local_images()
         } else {
@@ -165,7 +165,7 @@ impl GuestInspection<'_> {
     }
 
     fn check_snapshots(&mut self, guest: &GuestConfig) {
-        let host = host::of(&self.system.root);
+        let platform = cias_platform::Platform::of(&self.system.root);
         // The memory of a snapshot is a plain volume.
         let local_disks = guest.snapshot_volumes.iter().filter(|volume| {
             volume.is_local() && volume.role == VolumeRole::Disk && volume.key != "vmstate"
@@ -175,7 +175,7 @@ impl GuestInspection<'_> {
                 .storage
                 .as_ref()
                 .and_then(|name| self.storages.get(name))
-                && !host.migrates_snapshots_of(&disk.name, storage)
+                && !host::migrates_snapshots_of(platform, &disk.name, storage)
             {
                 self.add_obstacle(format!(
                     "{} has snapshots, which its storage cannot send: delete them",
@@ -195,7 +195,9 @@ impl GuestInspection<'_> {
     }
 
     fn is_copied(&self, storage: &Storage) -> bool {
-        host::of(&self.system.root).copies_storage_type(&storage.kind)
+        capabilities::of(&self.system.root)
+            .copied_storage_types
+            .contains(&storage.kind.as_str())
     }
 
     /// Checks a volume that the configuration names, and returns its file if that is copied.
@@ -203,7 +205,7 @@ impl GuestInspection<'_> {
         let name = &volume.name;
         let is_local = volume.is_local();
         // Where Proxmox VE lists the local storages, it ignores what the configuration calls unused.
-        let lists_storages = host::of(&self.system.root).migrates_by_listing_storages();
+        let lists_storages = capabilities::of(&self.system.root).migrates_by_listing_storages;
         if volume.role == VolumeRole::Unused && (lists_storages || !is_local) {
             let storage = self.storages.get(volume.storage.as_ref()?)?;
             if is_local && !self.is_copied(storage) {

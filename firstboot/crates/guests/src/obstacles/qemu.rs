@@ -12,7 +12,7 @@ use cias_host::{files, qmp};
 use cias_platform::guests::GuestKind;
 use cias_platform::guests::local::VM_PID_DIR;
 use cias_platform::guests::settings::GuestSettings;
-use cias_platform::{apt, packages};
+use cias_platform::{capabilities, packages};
 use serde::Deserialize;
 
 use crate::local::processes;
@@ -78,7 +78,7 @@ pub fn installed_on(
 }
 
 fn installed_here(root: &Sysroot) -> Result<Option<QemuVersion>> {
-    if !apt::gets_updates(root) {
+    if !capabilities::of(root).gets_updates {
         return Ok(None);
     }
     let status = files::read_editable(&root.path(packages::DPKG_STATUS_FILE))?.unwrap_or_default();

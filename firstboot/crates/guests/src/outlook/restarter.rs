@@ -16,7 +16,7 @@ use cias_platform::guests::config::DiskSharing;
 use cias_platform::guests::ha::{self, HaResource};
 use cias_platform::guests::ha_rules::HaRules;
 use cias_platform::storage::MOOSEFS_MOUNT_POINT;
-use cias_platform::{fencing, pmxcfs};
+use cias_platform::{capabilities, pmxcfs};
 use cias_site::Site;
 use cias_status_page::readings::Reading;
 use cias_status_page::snapshot::CephStorage;
@@ -97,7 +97,7 @@ impl<'a> Restarter<'a> {
         view: Option<&'a ElectorView>,
     ) -> Result<Self> {
         pmxcfs::require_mounted(root)?;
-        let has_ha_manager = !fencing::of(root).fences_guests();
+        let has_ha_manager = capabilities::of(root).has_ha_manager;
         Ok(Self {
             root,
             site,

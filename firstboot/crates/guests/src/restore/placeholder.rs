@@ -5,8 +5,8 @@ use cias_host::files;
 use cias_host::outcome::ErrorClass;
 use cias_host::runner::Command;
 use cias_host::system::Sysroot;
-use cias_platform::guests::{commands, config, host};
-use cias_platform::pmxcfs;
+use cias_platform::guests::{commands, config};
+use cias_platform::{capabilities, pmxcfs};
 
 /// Lets `run` execute `restore`, which writes the configuration `file` of guest `id`. Frees the id
 /// again if that fails.
@@ -20,7 +20,7 @@ pub(crate) fn restore_over_placeholder(
     restore: Command,
     run: impl FnOnce(&Command) -> Result<()>,
 ) -> Result<()> {
-    if !host::of(root).restores_over_placeholders() {
+    if !capabilities::of(root).restores_over_placeholders {
         return run(&restore);
     }
     if !pmxcfs::create_new(&root.path(file))? {

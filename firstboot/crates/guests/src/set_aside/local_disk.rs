@@ -6,8 +6,9 @@ use std::path::Path;
 use anyhow::Result;
 use cias_host::files;
 use cias_host::system::System;
+use cias_platform::capabilities;
 use cias_platform::guests::volume::Volume;
-use cias_platform::guests::{datasets, host, lvm};
+use cias_platform::guests::{datasets, lvm};
 
 /// No name of a volume group has a colon.
 const DATASET_PREFIX: &str = "zfs:";
@@ -37,7 +38,7 @@ pub(super) fn parts_of(system: &System, volume: &Volume) -> Result<Vec<String>> 
         return Ok(Vec::from_iter(name_of(volume).filter(|_| is_present)));
     }
     match &volume.logical_volume {
-        Some(name) if host::of(&system.root).manages_logical_volumes() => {
+        Some(name) if capabilities::of(&system.root).manages_logical_volumes => {
             let mut parts = lvm::list(system)?;
             parts.retain(|other| other == name || lvm::is_snapshot_of(other, name));
             Ok(parts.into_iter().collect())

@@ -13,7 +13,7 @@ use cias_host::system::{Sysroot, System};
 use cias_host::wait::Wait;
 use cias_platform::ceph::{self, CephDaemons, CephStatus, CrushMap, OsdMap};
 use cias_platform::cluster::members::Members;
-use cias_platform::pmxcfs;
+use cias_platform::{capabilities, pmxcfs};
 use cias_state::shared_storage::SharedStorage;
 use cias_status_page::promises::{HealthReading, Problem, Promise, PromiseState};
 use cias_status_page::readings::Reading;
@@ -105,7 +105,7 @@ impl Drop for CephHealth {
 impl CephHealth {
     fn ask(&mut self, system: &System, node: &ProbedNode) -> Result<CephResult> {
         let root = &system.root;
-        if !ceph::supports_all_calls(root) {
+        if !capabilities::of(root).manages_ceph {
             let complaint = ceph::health_complaint(system)?;
             let problem =
                 complaint.map(|why| warning("ceph-check", format!("Ceph is not healthy: {why}")));
@@ -191,7 +191,7 @@ fn raise_priority() {
 pub(super) fn check_writes(system: &System, node: &ProbedNode) -> Result<Outcome> {
     let root = &system.root;
     let is_of_site = SharedStorage::of(root, &node.site).has_ceph();
-    let has_ceph = ceph::supports_all_calls(root)
+    let has_ceph = capabilities::of(root).manages_ceph
         && (is_of_site || ceph::is_linked(root))
         && ceph::is_set_up(root).unwrap_or(true);
     if !has_ceph {

@@ -4,7 +4,7 @@ use anyhow::Result;
 use cias_host::mounts::{self, Mount};
 use cias_host::system::System;
 use cias_machine::facts::disks::DiskSource;
-use cias_platform::{Platform, data_disks};
+use cias_platform::capabilities;
 use cias_site::SystemFilesystem;
 use cias_status_page::problem::{FindingKind, Problem};
 use cias_storage::disks;
@@ -77,7 +77,7 @@ fn read_only_system_mounts(mounts: &[Mount]) -> impl Iterator<Item = &'static st
 pub(super) fn check_system_ext3(system: &System, node: &ProbedNode) -> Result<Outcome> {
     let root = &system.root;
     let is_guests_ext3 = |mount: &Mount| mount.point == "/var/lib/vz" && mount.fs_type == "ext3";
-    let is_exposed = data_disks::of(Platform::of(root)).has_separate_ext3_driver()
+    let is_exposed = capabilities::of(root).has_separate_ext3_driver
         && node.site.install.filesystem != SystemFilesystem::Ext3
         && mounts::all(root).iter().any(is_guests_ext3);
 

@@ -12,8 +12,8 @@ use cias_guests::outlook;
 use cias_host::clock;
 use cias_host::system::{Sysroot, System};
 use cias_host::wait::within;
+use cias_platform::capabilities;
 use cias_platform::cluster::members::Members;
-use cias_platform::fencing;
 use cias_state::role::is_voting;
 use cias_status_page::format::describe_unreachable;
 use cias_status_page::problem::{FindingKind, NO_MASTER_PROBLEM, Problem, UNREACHABLE_PROBLEM};
@@ -205,7 +205,7 @@ pub(crate) fn hears_master(root: &Sysroot) -> Option<bool> {
 }
 
 pub(crate) fn describe_no_master(root: &Sysroot) -> String {
-    let effect = if fencing::of(root).fences_guests() {
+    let effect = if capabilities::of(root).fences_guests {
         "MooseFS waits and guests may be frozen"
     } else {
         "guests with a disk on MooseFS may wait"

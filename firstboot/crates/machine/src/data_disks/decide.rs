@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use cias_platform::Platform;
+use cias_platform::{Platform, capabilities};
 use cias_site::zfs_pool::PoolLayout;
 use cias_site::{self as site, DataFilesystem};
 
@@ -79,7 +79,7 @@ impl DataDiskPolicy {
         Self {
             is_enabled: disks.enable,
             filesystem: disks.filesystem,
-            has_large_ext4: cias_platform::data_disks::of(platform).has_large_ext4(),
+            has_large_ext4: capabilities::of_platform(platform).has_large_ext4,
             zfs_pool: disks.zfs_pool,
             wipe,
             takes_wiped_disks: true,

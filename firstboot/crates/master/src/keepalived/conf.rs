@@ -7,7 +7,7 @@ use std::net::Ipv4Addr;
 
 use anyhow::Result;
 use cias_host::render::render;
-use cias_platform::keepalived::{KeepalivedSyntax, MANUAL_SWITCH_PRIORITY};
+use cias_platform::keepalived::MANUAL_SWITCH_PRIORITY;
 use cias_site::Site;
 use cias_site::region::keyed_hash;
 use cias_site::vrid::virtual_router_id;
@@ -62,7 +62,7 @@ impl VipInterface {
 /// Renders the file for the node `name`, with `program` as keepalived's script. The result contains
 /// the site's VRRP password.
 pub fn render_config(
-    syntax: &dyn KeepalivedSyntax,
+    has_script_security: bool,
     site: &Site,
     name: &str,
     mode: VrrpMode,
@@ -81,7 +81,7 @@ pub fn render_config(
     let values = json!({
         "name": name,
         "program": program,
-        "script_security": syntax.has_script_security(),
+        "script_security": has_script_security,
         "interval": HEALTH_CHECK_SECONDS,
         "bridge": BRIDGE,
         "bond": BOND,
@@ -156,7 +156,6 @@ pub fn configured_priority(text: &str, offset: u8) -> u8 {
 
 #[cfg(test)]
 mod tests {
-    use cias_platform::keepalived::Keepalived1;
     use cias_site::from_text;
     use cias_site::testing::{example, example_site, example_with};
 
@@ -170,7 +169,7 @@ mod tests {
         let site = example_with;
         let of = |site: Site, mode| {
             render_config(
-                &Keepalived1,
+                false,
                 &site,
                 "pve-rack-a-1-1",
                 mode,

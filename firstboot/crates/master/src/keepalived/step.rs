@@ -11,7 +11,7 @@ use cias_host::files;
 use cias_host::system::{Sysroot, System};
 use cias_machine::eligibility::{OWN_PRIORITY_FILE, read_own_priority, valid_own_priority};
 use cias_machine::facts::{ServerFacts, minimum};
-use cias_platform::init;
+use cias_platform::{capabilities, init};
 use cias_site::{NodeIdentity, Site};
 use cias_state::role::MasterRole;
 use cias_state::step::{Step, StepFinding};
@@ -243,9 +243,8 @@ impl ConfigureKeepalived {
 
     /// Renders this node's configuration for `mode`.
     fn render_config(&self, root: &Sysroot, mode: VrrpMode) -> Result<String> {
-        let syntax = cias_platform::keepalived::of(root);
         conf::render_config(
-            syntax,
+            cias_platform::keepalived::has_script_security(root),
             &self.site,
             &self.identity.name,
             mode,
@@ -276,7 +275,7 @@ impl ConfigureKeepalived {
         if priority == 0 {
             return Ok(None);
         }
-        let offset = cias_platform::keepalived::priority_offset(&system.root);
+        let offset = capabilities::of(&system.root).keepalived_priority_offset;
         let mode = VrrpMode::Normal(priority + offset);
         Ok(Some(self.render_config(&system.root, mode)?))
     }

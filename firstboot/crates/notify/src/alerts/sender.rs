@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::Result;
 use cias_host::files;
 use cias_host::system::{Sysroot, System};
-use cias_platform::fencing;
+use cias_platform::capabilities;
 use cias_platform::json_file::{JsonFile, Lenient};
 use cias_site::Site;
 use cias_state::runtime::RUN_DIR;
@@ -154,7 +154,7 @@ impl SenderState {
         else {
             return false;
         };
-        if self.has_gathered_loss() && fencing::of(root).fences_guests() {
+        if self.has_gathered_loss() && capabilities::of(root).fences_guests {
             return now >= *first + GUEST_FAILOVER_TIME;
         }
         now >= *last + QUIET_TIME || now >= *first + MAX_GATHER_TIME

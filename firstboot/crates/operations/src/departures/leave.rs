@@ -13,7 +13,7 @@ use cias_master::keepalived;
 use cias_platform::cluster::members::{self, Members};
 use cias_platform::cluster::{conf, durability, ha_fencing, stack};
 use cias_platform::pmxcfs::synthetic::LOCK_TIMEOUT;
-use cias_platform::{fencing, init};
+use cias_platform::{capabilities, init};
 use cias_state::pause::LEFT_MARKER;
 use cias_storage::backup;
 
@@ -111,7 +111,7 @@ pub(super) fn end_of_failover(local_node: &LocalNode) -> Result<Option<String>> 
         missing.push("a witness");
     }
     let has_qdevice = network.qdevice.is_some() || cluster.qdevice_votes > 0;
-    if !has_qdevice && !fencing::of(local_node.root).fences_guests() {
+    if !has_qdevice && capabilities::of(local_node.root).has_ha_manager {
         missing.push("a QDevice");
     }
 

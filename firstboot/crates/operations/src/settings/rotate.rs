@@ -15,7 +15,7 @@ use cias_host::{files, parallel};
 use cias_platform::cluster::durability;
 use cias_platform::json_file::{JsonFile, Strict};
 use cias_platform::pmxcfs::cias::FORMER_KEYS;
-use cias_platform::{access, fencing, pmxcfs};
+use cias_platform::{access, capabilities, pmxcfs};
 use cias_setup::provision::declared;
 use cias_site::gateway::GatewayKind;
 use cias_site::keys::REMOVED_JOIN_KEY;
@@ -250,7 +250,7 @@ fn distribute_secrets(
     let replies = parallel::parallel_map(members, members.len(), |peer| {
         local_node.request(peer, request::InstallSecrets(secrets.clone()))
     });
-    let effect = if fencing::of(root).fences_guests() {
+    let effect = if capabilities::of(root).fences_guests {
         "their guests may be frozen"
     } else {
         "there may be no Master"

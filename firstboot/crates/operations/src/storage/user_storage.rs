@@ -6,7 +6,7 @@ use anyhow::Result;
 use cias_cluster::peers;
 use cias_host::outcome::ErrorClass;
 use cias_platform::ceph::{self, CEPH_CONF, CephDaemons, CephStatus, Osd, OsdMap};
-use cias_platform::replication;
+use cias_platform::{capabilities, replication};
 use cias_storage::ceph::noout;
 use cias_storage::ceph::removal::NodeRemoval;
 
@@ -116,7 +116,7 @@ pub(super) fn require_ceph_can_spare_this_node(
         return Ok(());
     }
 
-    if ceph::supports_all_calls(local_node.root) && !daemons.osds_on(me).is_empty() {
+    if capabilities::of(local_node.root).manages_ceph && !daemons.osds_on(me).is_empty() {
         let check = || require_ceph_has_caught_up(local_node, &daemons);
         if is_dry_run {
             check()?;

@@ -12,7 +12,7 @@ use cias_failover::dead;
 use cias_guests::moves;
 use cias_host::system::Sysroot;
 use cias_notify::event;
-use cias_platform::fencing;
+use cias_platform::capabilities;
 use cias_platform::guests::GuestKind;
 use cias_platform::guests::config::{self, DiskSharing, GuestConfig};
 use cias_storage::moosefs::chunks::MetadataClient;
@@ -294,7 +294,7 @@ fn objection_to_removal(
 ) -> Result<Option<&'static str>> {
     let root = local_node.root;
     let vms = config::vms_of_node(root, name)?;
-    let fences_guests = fencing::of(root).fences_guests();
+    let platform = capabilities::of(root);
     let is_unsure = FailoverReport::read_last(root)
         .lost_nodes
         .get(name)
@@ -311,7 +311,7 @@ fn objection_to_removal(
             "it was shut down cleanly, and may be meant to come back",
         ),
         (
-            fences_guests && is_unsure,
+            platform.fences_guests && is_unsure,
             "its guests may still run, as nothing is known to have stopped them",
         ),
         (
@@ -319,7 +319,7 @@ fn objection_to_removal(
             "it has containers, which may still run",
         ),
         (
-            !vms.is_empty() && !fences_guests,
+            !vms.is_empty() && platform.has_ha_manager,
             "it has guests that ha-manager has not moved, and that may still run",
         ),
         (

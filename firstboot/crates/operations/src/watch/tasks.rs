@@ -8,7 +8,7 @@ use cias_health::status::{NodeStatus, OverallState};
 use cias_host::system::{Sysroot, System};
 use cias_host::wait::Wait;
 use cias_master::keepalived::hidden_vip;
-use cias_platform::apt;
+use cias_platform::capabilities;
 use cias_platform::cluster::liveness;
 use cias_setup::provision::package_mismatch::ComparePackages;
 use cias_setup::site_file::TakeSiteFile;
@@ -50,7 +50,7 @@ pub fn of_node(root: &Sysroot) -> Vec<Task> {
         }),
         Task::new("catch-up", CATCH_UP_INTERVAL, catch_up_with_cluster),
         Task::new("update", UPDATE_CHECK_INTERVAL, resume_update)
-            .only_if(root.is_real() && apt::gets_updates(root))
+            .only_if(root.is_real() && capabilities::of(root).gets_updates)
             .needs(liveness::is_writable),
     ];
 

@@ -5,6 +5,7 @@ use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
+use crate::capabilities;
 use anyhow::{Context, Result};
 use cias_host::system::{Sysroot, System};
 
@@ -50,7 +51,7 @@ pub fn daemon_memory(root: &Sysroot) -> u64 {
                 continue;
             };
             bytes = bytes.saturating_add(match cache {
-                Some((_, option)) if super::supports_all_calls(root) => {
+                Some((_, option)) if capabilities::of(root).manages_ceph => {
                     ask_daemon(root, &format!("{kind}.{id}"), option).unwrap_or(DEFAULT_CACHE_BYTES)
                 }
                 _ => PLAIN_DAEMON_BYTES,

@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use cias_host::runner::Command;
-use cias_host::system::{Sysroot, System};
+use cias_host::system::System;
 use serde::de::DeserializeOwned;
 
 pub use self::conf::{CEPH_CONF, CephConf, is_linked, is_set_up};
@@ -36,11 +36,6 @@ pub use self::status::{CephStatus, availability_complaint, health_complaint, usa
 
 /// Without a quorum of monitors `ceph` waits for minutes, and without a manager it may never end.
 const CEPH_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// Whether all calls work. The Ceph of Proxmox VE 3.2 answers only [`CephDaemons`] and [`health_complaint`].
-pub fn supports_all_calls(root: &Sysroot) -> bool {
-    crate::Platform::of(root) == crate::Platform::Pve9
-}
 
 /// A node without daemons may lack the link `/etc/ceph/ceph.conf`.
 fn ceph(words: &[&str]) -> Command {

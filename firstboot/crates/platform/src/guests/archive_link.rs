@@ -5,8 +5,8 @@ use anyhow::{Context, Result};
 use cias_host::files;
 use cias_host::system::Sysroot;
 
-use super::host;
 use crate::backup_server::ServerBackup;
+use crate::capabilities;
 
 const VZDUMP_PREFIX: &str = "vzdump-qemu-";
 
@@ -20,7 +20,7 @@ pub fn with_accepted_name<T>(
     let (directory, name) = archive.rsplit_once('/').unwrap_or((".", archive));
     if name.starts_with(VZDUMP_PREFIX)
         || ServerBackup::parse(archive).is_some()
-        || !host::of(root).restores_only_vzdump_names()
+        || !capabilities::of(root).restores_only_vzdump_names
     {
         return restore(archive);
     }

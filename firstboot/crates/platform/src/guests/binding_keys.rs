@@ -4,9 +4,10 @@
 use std::path::Path;
 
 use super::config::DiskSharing;
-use super::host::GuestHost;
+use super::host::knows_key;
 use super::settings::current_lines;
 use super::volume::{Storages, VolumeLocation};
+use crate::Platform;
 use crate::storage::MOOSEFS_MOUNT_POINT;
 
 /// The beginnings of the keys whose paths are inside the container.
@@ -26,7 +27,7 @@ const PATHS_ON_EVERY_NODE: [&str; 9] = [
 
 /// Those keys in the configuration `text` that tie its guest. `sharing` is that of its known disks.
 pub(super) fn find(
-    host: &dyn GuestHost,
+    platform: Platform,
     text: &str,
     storages: &Storages,
     sharing: DiskSharing,
@@ -46,7 +47,7 @@ pub(super) fn find(
     for (key, value) in current_lines(text).filter_map(|line| line.split_once([':', '='])) {
         let key = key.trim_end();
         if !key.starts_with(char::is_alphabetic)
-            || host.knows_key(key)
+            || knows_key(platform, key)
             || KEYS_WITH_GUEST_PATHS
                 .iter()
                 .any(|start| key.starts_with(start))

@@ -10,9 +10,9 @@ use cias_host::system::Sysroot;
 use super::settings::{GuestSettings, current_lines, parse_setting_line};
 use super::snippets::{self, Snippet};
 use super::volume::{Storages, Volume, VolumeLocation, VolumeRole};
-use super::{GuestKind, binding_keys, host};
+use super::{GuestKind, binding_keys};
 use crate::pmxcfs::{self, NODES_DIR, STORAGE_CFG};
-use crate::storage;
+use crate::{capabilities, storage};
 
 /// The memory of a guest whose configuration does not say, in MiB.
 const DEFAULT_MEMORY_MIB: u64 = 512;
@@ -70,7 +70,7 @@ pub fn find_guest(root: &Sysroot, id: u32) -> Result<Option<(String, GuestKind)>
 /// one when a restore begins, and leaves it behind if the restore is interrupted or `qmrestore`
 /// fails.
 pub fn restore_placeholder(root: &Sysroot, id: u32) -> Result<Option<String>> {
-    if !host::of(root).restores_over_placeholders() {
+    if !capabilities::of(root).restores_over_placeholders {
         return Ok(None);
     }
     let found = read_anywhere(root, id)?.filter(|found| is_placeholder(found.kind, &found.text));
@@ -158,7 +158,7 @@ pub fn set_aside_guests(root: &Sysroot, node: &str, kind: GuestKind) -> Result<B
 
 /// The containers that belong to `node`, of the kind that the platform has.
 pub fn containers_of_node(root: &Sysroot, node: &str) -> Result<BTreeSet<u32>> {
-    guests_of_node(root, node, host::of(root).container_kind())
+    guests_of_node(root, node, capabilities::of(root).container_kind)
 }
 
 /// The storages of the cluster.
@@ -267,14 +267,18 @@ impl GuestConfig {
         let storages = read_storages(root)?;
         let mut guest = Self::parse(kind, id, &text, &storages);
 
-        let host = host::of(root);
         let settings = GuestSettings::parse(kind, &text);
-        if host.migrates_serial_sockets() {
+        if capabilities::of(root).migrates_serial_sockets {
             guest
                 .passthrough_keys
                 .retain(|key| settings.get(key) != Some("socket"));
         }
-        guest.binding_keys = binding_keys::find(host, &text, &storages, guest.disk_sharing);
+        guest.binding_keys = binding_keys::find(
+            crate::Platform::of(root),
+            &text,
+            &storages,
+            guest.disk_sharing,
+        );
         if !guest.binding_keys.is_empty() {
             guest.is_bound_to_node = true;
             if guest.disk_sharing == DiskSharing::Shared {

@@ -1,111 +1,7 @@
-//! What differs between the platforms in running guests.
+//! Rules for guests that differ between the platforms, and that no constant can state.
 
-use cias_host::system::Sysroot;
-
-use super::GuestKind;
 use crate::Platform;
 use crate::storage::Storage;
-
-/// A platform as a host of guests.
-pub trait GuestHost: Sync {
-    /// The kind of its containers.
-    fn container_kind(&self) -> GuestKind;
-
-    /// The service that starts all guests at boot, and shuts them down.
-    fn guests_service(&self) -> &'static str;
-
-    /// Whether an offline migration copies volumes on a local storage of this type.
-    fn copies_storage_type(&self, storage_type: &str) -> bool;
-
-    /// Whether a migration copies every local image with the guest's id, which it then cannot do
-    /// live. Otherwise it copies only what the configuration names, and unused disks also live.
-    fn migrates_by_listing_storages(&self) -> bool;
-
-    /// Whether a migration can copy this volume on a local `storage` if it has snapshots.
-    fn migrates_snapshots_of(&self, volume: &str, storage: &Storage) -> bool;
-
-    /// Whether a running VM can migrate with its local disks, unless they have snapshots.
-    fn migrates_local_disks_live(&self) -> bool;
-
-    /// Whether a VM with a serial port on a socket can migrate.
-    fn migrates_serial_sockets(&self) -> bool;
-
-    /// How many guests move at once if `datacenter.cfg` does not say.
-    fn default_max_workers(&self) -> usize;
-
-    /// Whether `qmrestore` takes only archives that are named like those of vzdump.
-    fn restores_only_vzdump_names(&self) -> bool;
-
-    /// Whether a restore first reserves the guest's id with a configuration that has no settings.
-    fn restores_over_placeholders(&self) -> bool;
-
-    /// Whether CIAS looks for a guest's logical volumes, and sets them aside, as it does files.
-    fn manages_logical_volumes(&self) -> bool;
-
-    /// Whether a guest's configuration can name a script on a storage, which root then runs.
-    fn runs_hook_scripts(&self) -> bool;
-
-    /// Whether we know what this key of a guest means.
-    fn knows_key(&self, key: &str) -> bool;
-}
-
-struct Pve3Guests;
-
-impl GuestHost for Pve3Guests {
-    fn container_kind(&self) -> GuestKind {
-        GuestKind::OpenVz
-    }
-
-    fn guests_service(&self) -> &'static str {
-        "pve-manager"
-    }
-
-    fn copies_storage_type(&self, storage_type: &str) -> bool {
-        storage_type == "dir"
-    }
-
-    fn migrates_by_listing_storages(&self) -> bool {
-        true
-    }
-
-    fn migrates_snapshots_of(&self, _volume: &str, _storage: &Storage) -> bool {
-        true
-    }
-
-    fn migrates_local_disks_live(&self) -> bool {
-        false
-    }
-
-    fn migrates_serial_sockets(&self) -> bool {
-        false
-    }
-
-    /// This release has no bulk migration.
-    fn default_max_workers(&self) -> usize {
-        1
-    }
-
-    fn restores_only_vzdump_names(&self) -> bool {
-        false
-    }
-
-    fn restores_over_placeholders(&self) -> bool {
-        false
-    }
-
-    fn manages_logical_volumes(&self) -> bool {
-        false
-    }
-
-    fn runs_hook_scripts(&self) -> bool {
-        false
-    }
-
-    /// This release gets no new keys.
-    fn knows_key(&self, _key: &str) -> bool {
-        true
-    }
-}
 
 /// The keys of VMs in qemu-server 9.2 and of containers in pve-container 6.1, without their numbers.
 /// `lxc.*` is left out on purpose: only its value tells whether such a line needs the node.
@@ -118,72 +14,20 @@ const PVE9_KEYS: &str = "acpi affinity agent allow-ksm amd-sev arch args audio a
     spice_enhancements sshkeys startdate startup swap tablet tags tdf template timezone tpmstate tty \
     unprivileged unused usb vcpus vga virtio virtiofs vmgenid vmstate vmstatestorage watchdog";
 
-struct Pve9Guests;
-
-impl GuestHost for Pve9Guests {
-    fn container_kind(&self) -> GuestKind {
-        GuestKind::Lxc
-    }
-
-    fn guests_service(&self) -> &'static str {
-        "pve-guests"
-    }
-
-    fn copies_storage_type(&self, storage_type: &str) -> bool {
-        ["dir", "btrfs", "lvm", "lvmthin", "zfspool"].contains(&storage_type)
-    }
-
-    fn migrates_by_listing_storages(&self) -> bool {
-        false
-    }
-
-    fn migrates_snapshots_of(&self, volume: &str, storage: &Storage) -> bool {
-        let has_them_inside = volume.rsplit('.').next() == Some("qcow2")
-            && !storage.has_flag("snapshot-as-volume-chain");
-        has_them_inside || ["btrfs", "zfspool"].contains(&storage.kind.as_str())
-    }
-
-    fn migrates_local_disks_live(&self) -> bool {
-        true
-    }
-
-    fn migrates_serial_sockets(&self) -> bool {
-        true
-    }
-
-    /// As for ha-manager (docs/dev/facts-pve-9.md 7).
-    fn default_max_workers(&self) -> usize {
-        4
-    }
-
-    fn restores_only_vzdump_names(&self) -> bool {
-        true
-    }
-
-    fn restores_over_placeholders(&self) -> bool {
-        true
-    }
-
-    fn manages_logical_volumes(&self) -> bool {
-        true
-    }
-
-    fn runs_hook_scripts(&self) -> bool {
-        true
-    }
-
-    fn knows_key(&self, key: &str) -> bool {
-        let name = key.trim_end_matches(char::is_numeric);
-        PVE9_KEYS.split(' ').any(|known| known == name)
-    }
+/// Whether we know what this key of a guest means. Proxmox VE 3.2 gets no new keys.
+pub(super) fn knows_key(platform: Platform, key: &str) -> bool {
+    let name = key.trim_end_matches(char::is_numeric);
+    platform == Platform::Pve3 || PVE9_KEYS.split(' ').any(|known| known == name)
 }
 
-/// The host of guests that the node at `root` is.
-pub fn of(root: &Sysroot) -> &'static dyn GuestHost {
-    match Platform::of(root) {
-        Platform::Pve3 => &Pve3Guests,
-        Platform::Pve9 => &Pve9Guests,
+/// Whether a migration can copy this volume on a local `storage` if it has snapshots.
+pub fn migrates_snapshots_of(platform: Platform, volume: &str, storage: &Storage) -> bool {
+    if platform == Platform::Pve3 {
+        return true;
     }
+    let has_them_inside =
+        volume.rsplit('.').next() == Some("qcow2") && !storage.has_flag("snapshot-as-volume-chain");
+    has_them_inside || ["btrfs", "zfspool"].contains(&storage.kind.as_str())
 }
 
 #[cfg(test)]
@@ -192,7 +36,7 @@ mod tests {
 
     use cias_host::testing::Tree;
 
-    use super::*;
+    use crate::guests::GuestKind;
     use crate::guests::config::{DiskSharing, GuestConfig};
     use crate::guests::local::running_guests;
     use crate::programs::Pve9Fake;

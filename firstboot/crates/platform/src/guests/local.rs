@@ -10,7 +10,8 @@ use cias_host::outcome::ErrorClass;
 use cias_host::system::{Sysroot, System};
 
 use super::settings::GuestSettings;
-use super::{GuestKind, commands, ha, host};
+use super::{GuestKind, commands, ha};
+use crate::capabilities;
 use crate::pmxcfs::{self, STORAGE_CFG};
 use crate::storage::{self, MOOSEFS_MOUNT_POINT, Storage};
 
@@ -191,7 +192,7 @@ fn has_task(root: &Sysroot, names: &[&str], id: u32) -> bool {
 /// `qm list` and `pvectl list` alone cannot be trusted: without pmxcfs they succeed and list
 /// nothing, and they leave out a guest whose configuration is on another node.
 pub fn running_guests(system: &System, kind: GuestKind) -> Result<BTreeSet<u32>> {
-    if kind.is_container() && kind != host::of(&system.root).container_kind() {
+    if kind.is_container() && kind != capabilities::of(&system.root).container_kind {
         return Ok(BTreeSet::new());
     }
 
@@ -257,7 +258,7 @@ pub fn can_see_processes(root: &Sysroot, kind: GuestKind) -> bool {
 
 /// The containers that have processes on this node, of the kind that the platform has.
 pub fn containers_with_processes(root: &Sysroot) -> BTreeSet<u32> {
-    guests_with_processes(root, host::of(root).container_kind())
+    guests_with_processes(root, capabilities::of(root).container_kind)
 }
 
 fn parse_running(list: &str, kind: GuestKind) -> BTreeSet<u32> {

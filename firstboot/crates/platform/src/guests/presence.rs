@@ -8,9 +8,9 @@ use cias_host::system::{Sysroot, System};
 use cias_host::{files, mounts};
 
 use super::volume::{LOCAL_STORAGE_PATH, Storages, Volume};
-use super::{datasets, host, lvm};
+use super::{datasets, lvm};
 use crate::storage::{MOOSEFS_MOUNT_POINT, Storage};
-use crate::zfs;
+use crate::{capabilities, zfs};
 
 /// How long a shared storage may take to answer.
 const MOUNT_TIMEOUT: Duration = Duration::from_secs(20);
@@ -64,7 +64,7 @@ pub fn state_of(system: &System, storages: &Storages, volume: &Volume) -> Volume
 }
 
 fn state_of_logical_volume(system: &System, name: &str) -> VolumeState {
-    if !host::of(&system.root).manages_logical_volumes() {
+    if !capabilities::of(&system.root).manages_logical_volumes {
         return VolumeState::Unknown;
     }
     let Ok(volumes) = lvm::list(system) else {

@@ -6,7 +6,7 @@ use cias_host::files;
 use cias_host::system::Sysroot;
 use cias_site::Network;
 
-use crate::guests::host;
+use crate::capabilities;
 use crate::pmxcfs::{self, cias::MIGRATION_NETWORK};
 
 pub const DATACENTER_CFG: &str = "/etc/pve/datacenter.cfg";
@@ -30,7 +30,7 @@ pub fn max_at_once(root: &Sysroot) -> Result<usize> {
     Ok(match configured {
         Some(workers @ 1..) => workers,
         _ if is_limited => 1,
-        _ => host::of(root).default_max_workers(),
+        _ => capabilities::of(root).default_max_workers,
     })
 }
 

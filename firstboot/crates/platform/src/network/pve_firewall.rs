@@ -11,7 +11,7 @@ use anyhow::Result;
 use cias_host::system::Sysroot;
 use cias_site::Network;
 
-use crate::{Platform, pmxcfs};
+use crate::pmxcfs;
 
 /// The cluster's firewall settings, relative to `/etc/pve`.
 pub(crate) const CLUSTER_FIREWALL: &str = "firewall/cluster.fw";
@@ -129,11 +129,6 @@ impl PveFirewall {
             .filter_map(|line| Rule::parse(line, direction))
             .collect()
     }
-}
-
-/// Whether the platform has a firewall.
-pub fn is_available(root: &Sysroot) -> bool {
-    Platform::of(root) == Platform::Pve9
 }
 
 /// The command that makes all nodes accept `traffic` within `lan`.

@@ -16,7 +16,7 @@ use cias_platform::cluster::members::Members;
 use cias_platform::cluster::{durability, liveness};
 use cias_platform::json_file::{JsonFile, Strict};
 use cias_platform::pmxcfs::cias::CEPH_NOOUT_DIR;
-use cias_platform::{init, pmxcfs, programs};
+use cias_platform::{capabilities, init, pmxcfs, programs};
 use cias_state::journal;
 use cias_state::role::MasterRole;
 use serde::{Deserialize, Serialize};
@@ -55,7 +55,7 @@ pub fn flagged_osds(root: &Sysroot) -> Result<BTreeSet<String>> {
 /// Sets the flag on the OSDs of these `nodes`. The Ceph of Proxmox VE 3.2 has no such flag.
 pub fn set(system: &System, nodes: &[&str]) -> Result<()> {
     let root = &system.root;
-    if !ceph::supports_all_calls(root) || !ceph::is_set_up(root)? {
+    if !capabilities::of(root).manages_ceph || !ceph::is_set_up(root)? {
         return Ok(());
     }
     let daemons = CephDaemons::read(system)?;

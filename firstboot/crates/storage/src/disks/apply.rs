@@ -11,7 +11,7 @@ use cias_host::system::System;
 use cias_host::{files, parallel, random};
 use cias_machine::data_disks::{DATA_DIR, DATA_LABEL_PREFIX, DiskVerdict, PlannedDisk, site_uuid};
 use cias_machine::install::preinstall::clear;
-use cias_platform::Platform;
+use cias_platform::capabilities;
 use cias_site::DataFilesystem;
 
 use super::driver::mount_type;
@@ -124,7 +124,7 @@ fn bytes_per_inode(size: u64, settings: &cias_site::DisksConfig) -> u64 {
 pub(crate) fn mount_disks(system: &System, plan: &[PlannedDisk]) -> Result<BatchOutcome> {
     let original = system.root.read_text("/etc/fstab")?;
     let mut fstab = Fstab::parse(&original);
-    let options = cias_platform::data_disks::of(Platform::of(&system.root)).fstab_options();
+    let options = capabilities::of(&system.root).data_disk_fstab_options;
     let mut outcome = BatchOutcome::default();
     let ours = || {
         plan.iter()

@@ -13,7 +13,7 @@ use cias_host::outcome::ErrorClass;
 use cias_host::runner::Command;
 use cias_host::system::{Sysroot, System};
 use cias_host::{files, logging, mounts};
-use cias_platform::Platform;
+use cias_platform::capabilities;
 use cias_site::DataFilesystem;
 use cias_state::step::{Step, StepFinding};
 
@@ -47,8 +47,7 @@ struct MissingBarriers {
 
 impl MissingBarriers {
     fn read(root: &Sysroot) -> Result<Self> {
-        let is_default =
-            cias_platform::data_disks::of(Platform::of(root)).has_ext3_barriers_by_default();
+        let is_default = capabilities::of(root).has_ext3_barriers_by_default;
         let fstab = Fstab::parse(&root.read_text(FSTAB_FILE)?);
         let mounts = mounts::all(root);
         let mut points = Vec::from(SYSTEM_MOUNT_POINTS.map(String::from));

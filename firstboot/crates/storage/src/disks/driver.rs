@@ -4,14 +4,14 @@
 use anyhow::Result;
 use cias_host::mounts;
 use cias_host::system::Sysroot;
-use cias_platform::Platform;
+use cias_platform::capabilities;
 use cias_site::DataFilesystem;
 
 use super::data_mount_points;
 
 /// The type as which a data disk with this `format` is mounted.
 pub(crate) fn mount_type(root: &Sysroot, format: DataFilesystem) -> DataFilesystem {
-    if cias_platform::data_disks::of(Platform::of(root)).has_separate_ext3_driver() {
+    if capabilities::of(root).has_separate_ext3_driver {
         DataFilesystem::Ext4
     } else {
         format

@@ -7,14 +7,14 @@ use std::path::Path;
 use anyhow::Result;
 use cias_host::system::Sysroot;
 use cias_platform::guests::settings::GuestSettings;
-use cias_platform::guests::{GuestKind, config, host};
-use cias_platform::pmxcfs;
+use cias_platform::guests::{GuestKind, config};
+use cias_platform::{capabilities, pmxcfs};
 use cias_site::Site;
 
 use super::mount_point::MFS_MOUNT_POINT;
 
 pub(super) fn mount_option(root: &Sysroot, site: &Site) -> Option<&'static str> {
-    (site.moosefs.is_closed() && host::of(root).runs_hook_scripts()).then_some("noexec")
+    (site.moosefs.is_closed() && capabilities::of(root).runs_hook_scripts).then_some("noexec")
 }
 
 /// A sentence for each setting that keeps a guest from starting under the [`mount_option`].

@@ -18,7 +18,7 @@ use cias_guests::takeover::ownership_check::{
 use cias_host::clock;
 use cias_host::system::System;
 use cias_host::wait::Wait;
-use cias_platform::fencing;
+use cias_platform::capabilities;
 use cias_platform::guests::config::{self, GuestConfig};
 use cias_platform::guests::{GuestKind, local};
 use nix::sys::signal::Signal;
@@ -130,7 +130,7 @@ impl LeaseRecovery {
                 disconnect,
             } => {
                 // Without fencing, Proxmox VE has gone on working, and such a VM may be migrating.
-                if !fencing::of(root).fences_guests() {
+                if !capabilities::of(root).fences_guests {
                     kill.clear();
                 }
                 if !kill.is_empty() || !disconnect.is_empty() {

@@ -25,9 +25,9 @@ use cias_guests::takeover::{
 use cias_guests::{Guest, GuestMove, GuestState, Intent, Inventory, Plan, gateway, restore};
 use cias_host::system::Sysroot;
 use cias_master::keepalived::step::MANUAL_SWITCH_MARKER;
+use cias_platform::capabilities;
 use cias_platform::cluster::members::Members;
 use cias_platform::cluster::{conf, votes};
-use cias_platform::fencing;
 use cias_platform::guests::config::{self, DiskSharing, GuestConfig};
 use cias_platform::guests::ha;
 use cias_site::Site;
@@ -72,7 +72,7 @@ impl GuestTakeover {
 
         let mut lost_nodes = current_lost_nodes(manager, &members);
         let is_suspended = site_maintenance::may_be_active(root);
-        let is_left_to_ha = !fencing::of(root).fences_guests();
+        let is_left_to_ha = capabilities::of(root).has_ha_manager;
         // Where ha-manager fences, lowering the quorum by ourselves could give it two quorate sides.
         if is_suspended || is_left_to_ha {
             lost_nodes.retain(|_, lost| lost.declared_dead_at.is_some());
@@ -448,7 +448,7 @@ pub(super) fn will_report_guests(manager: &FailoverManager, view: &ElectorView) 
             !heartbeat.guests.is_empty() && *heard_at + horizon > view.written_at
         });
 
-    (has_stranded_guests && fencing::of(&manager.node.root).fences_guests())
+    (has_stranded_guests && capabilities::of(&manager.node.root).fences_guests)
         || locate_gateway(manager, view).is_some_and(|(_, host)| host != view.status.name)
 }
 

@@ -4,6 +4,7 @@ use std::fs;
 
 use cias_cluster::voting::view;
 use cias_host::testing::Tree;
+use cias_platform::capabilities;
 use cias_platform::programs::Fake;
 use cias_site::testing::{example_site, example_with};
 use cias_state::role::ELECTOR_VIEW_FILE;
@@ -404,7 +405,7 @@ fn on_proxmox_ve_9_only_keepalived_sees_a_raised_priority() {
     let check = |priority: u8, written: u8| {
         let text = wanted_config(priority).unwrap();
         assert!(text.contains(&format!(" priority {written}\n")), "{text}");
-        conf::configured_priority(&text, cias_platform::keepalived::priority_offset(&root))
+        conf::configured_priority(&text, capabilities::of(&root).keepalived_priority_offset)
     };
 
     assert_eq!(wanted_config(0), None);

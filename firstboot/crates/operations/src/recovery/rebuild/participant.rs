@@ -20,9 +20,9 @@ use cias_platform::cluster::liveness::{self, NotLive};
 use cias_platform::cluster::members::{Members, is_cluster_configured};
 use cias_platform::cluster::snapshot::{PmxcfsSnapshot, SAVED_SNAPSHOT_FILE};
 use cias_platform::cluster::{self, durability, ha_fencing, pvecm, stack};
-use cias_platform::guests::{GuestKind, datasets, host, local, lvm};
+use cias_platform::guests::{GuestKind, datasets, local, lvm};
 use cias_platform::json_file::{JsonFile, Strict};
-use cias_platform::{pmxcfs, zfs};
+use cias_platform::{capabilities, pmxcfs, zfs};
 use cias_state::pause::{self, REBUILDING_MARKER};
 use cias_storage::moosefs::detect;
 use cias_storage::moosefs::mount_point::is_moosefs_mounted;
@@ -166,7 +166,7 @@ fn guests_with_local_disks(system: &System, files: &PmxcfsSnapshot) -> Result<BT
 
     let prefix = format!(" {}:", lvm::DEFAULT_STORAGE);
     let is_lvm_used = files.0.values().any(|file| file.text.contains(&prefix));
-    if is_lvm_used && host::of(root).manages_logical_volumes() {
+    if is_lvm_used && capabilities::of(root).manages_logical_volumes {
         let volumes = lvm::list(system)?;
         guests.extend(
             volumes

@@ -10,7 +10,7 @@ mod rollout;
 mod safety;
 
 use anyhow::Result;
-use cias_platform::{Platform, apt};
+use cias_platform::{Platform, capabilities};
 use cias_state::update::UpdateRecord;
 
 use self::rollout::{FOR_UPDATE, Rollout, RolloutEnd, UpdatedCluster};
@@ -27,7 +27,7 @@ pub fn run(
     confirmation: Confirmation,
 ) -> Result<OperationReport> {
     let root = local_node.root;
-    if !apt::gets_updates(root) {
+    if !capabilities::of(root).gets_updates {
         return Err(refused(format!(
             "{} gets no updates any more; `cias upgrade` installs a newer cias or MooseFS",
             Platform::of(root).name()
