@@ -97,7 +97,7 @@ fn the_crates_are_in_the_order_of_the_documented_tree_and_no_chain_is_too_long()
     let crates = tree
         .lines()
         .filter_map(|line| line.strip_prefix("  ")?.split_once('/'))
-        .filter(|(name, _)| !name.starts_with(' '))
+        .filter(|(name, _)| !name.contains(' '))
         .map(|(name, _)| (name, format!("firstboot/crates/{name}")));
     let programs = ["builder", "firstboot"].map(|name| (name, name.to_owned()));
 
