@@ -109,10 +109,10 @@ fn a_dead_node_is_the_headline_and_the_first_finding_and_leaves_no_promise_unkno
 }
 
 #[test]
-fn a_problem_of_the_cluster_travels_in_words_that_release_0_3_knows() {
+fn a_problem_of_the_cluster_arrives_as_such_also_in_disguise() {
     let tree = Tree::from_text(&format!("{READINGS_DIR}/\n"));
-    let mut inputs = healthy_cluster(2, 0);
-    let sender = inputs.reports.nodes.remove("node-1").unwrap();
+    let mut reports = healthy_cluster(2, 0).reports;
+    let sender = reports.nodes.remove("node-1").unwrap();
     let mut health = sender.health.unwrap();
     health.value.results.push(ProbeResult {
         promise: Promise::Cluster,
@@ -126,13 +126,20 @@ fn a_problem_of_the_cluster_travels_in_words_that_release_0_3_knows() {
     sender.node.publish(&tree.root()).unwrap();
 
     let sent = serde_json::to_string(&NodeReport::of_this_node(&tree.root())).unwrap();
-    inputs.reports.add(serde_json::from_str(&sent).unwrap());
-    let snapshot = inputs.into_snapshot(0);
+    // ONLY-FOR-0.5.0
+    let disguised = sent
+        .replace(r#""promise":"cluster""#, r#""promise":"redundancy""#)
+        .replacen('{', r#"{"cluster_probes":["recovery"],"#, 1);
 
-    assert!(!sent.contains(r#""promise":"cluster""#), "{sent}");
-    assert_eq!(kinds(&snapshot), ["mount"]);
-    assert_eq!(snapshot.health.summary, "The site waits for a recovery");
-    assert_eq!(snapshot.promises[3].state, PromiseState::Ok);
+    for report in [sent, disguised] {
+        let mut inputs = healthy_cluster(2, 0);
+        inputs.reports.add(serde_json::from_str(&report).unwrap());
+        let snapshot = inputs.into_snapshot(0);
+
+        assert_eq!(kinds(&snapshot), ["mount"], "{report}");
+        assert_eq!(snapshot.health.summary, "The site waits for a recovery");
+        assert_eq!(snapshot.promises[3].state, PromiseState::Ok);
+    }
 }
 
 #[test]
