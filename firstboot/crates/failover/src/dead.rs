@@ -11,6 +11,7 @@ use cias_guests::restore::archive;
 use cias_guests::takeover::absence;
 use cias_guests::{Guest, GuestMove, Intent, MoveMethod, Plan, gateway, inventory};
 use cias_host::outcome::ErrorClass;
+use cias_host::prompt::wrong_confirmation;
 use cias_host::system::Sysroot;
 use cias_platform::cluster::conf;
 use cias_platform::fencing::ha_status::HaStatus;
@@ -21,12 +22,7 @@ use cias_site::{Site, installed};
 use crate::rpc;
 
 /// Declares `node` dead to the Master. The administrator confirms by typing its name again.
-pub fn run(
-    root: &Sysroot,
-    node: &str,
-    is_dry_run: bool,
-    mut input: impl BufRead,
-) -> Result<String> {
+pub fn run(root: &Sysroot, node: &str, is_dry_run: bool, input: impl BufRead) -> Result<String> {
     command::logged(root, "cias dead", MASTER_LOG, |_| {
         let site = installed::load(root)?;
         pmxcfs::require_mounted(root)?;
@@ -68,13 +64,8 @@ pub fn run(
             "If {name} is only cut off, its guests RUN TWICE AND DESTROY THEIR DISKS. Make sure that it is off.\n\
              Type its name to go on:"
         );
-        let mut typed = String::new();
-        input.read_line(&mut typed).context("reading the answer")?;
-        if !is_named(name, &typed) {
-            return Err(refused(&format!(
-                "not confirmed: you typed {:?} instead of {name}",
-                typed.trim()
-            )));
+        if let Some(why) = wrong_confirmation(input, name, is_named)? {
+            return Err(refused(&format!("not confirmed: {why}")));
         }
 
         declare_dead(&site, master, name, &plan)?;

@@ -3,10 +3,11 @@
 
 use std::io::BufRead;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use cias_guests::failover_context::MASTER_LOG;
 use cias_host::clock;
 use cias_host::outcome::ErrorClass;
+use cias_host::prompt::wrong_confirmation;
 use cias_host::system::{Sysroot, System};
 use cias_platform::command;
 use cias_site::installed;
@@ -124,7 +125,7 @@ pub fn set_aside(root: &Sysroot) -> Result<String> {
 
 /// Starts the chunkserver with all its chunks. The administrator confirms by typing the cluster's
 /// name.
-pub fn admit(root: &Sysroot, mut input: impl BufRead) -> Result<String> {
+pub fn admit(root: &Sysroot, input: impl BufRead) -> Result<String> {
     command::logged(root, COMMAND, MASTER_LOG, |system| {
         let Some(quarantine) = ChunkQuarantine::read(root)? else {
             return Ok(NOTHING_TO_DECIDE.to_owned());
@@ -136,13 +137,8 @@ pub fn admit(root: &Sysroot, mut input: impl BufRead) -> Result<String> {
              READ DIFFERENTLY ON EACH NODE, and MooseFS DELETES the chunks that the cluster's history does not know.\n\
              Type the cluster's name, {cluster}, to go on:"
         );
-        let mut typed = String::new();
-        input.read_line(&mut typed).context("reading the answer")?;
-        if typed.trim() != cluster {
-            return Err(ErrorClass::Refused.error(format!(
-                "the chunkserver stays out: you typed {:?} instead of {cluster}",
-                typed.trim()
-            )));
+        if let Some(why) = wrong_confirmation(input, &cluster, str::eq)? {
+            return Err(ErrorClass::Refused.error(format!("the chunkserver stays out: {why}")));
         }
 
         log::debug!("the chunks of the rival history are let in");

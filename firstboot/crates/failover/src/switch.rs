@@ -15,6 +15,7 @@ use cias_election::master::wire::{CampaignObstacle, PeerStatus};
 use cias_guests::failover_context::MASTER_LOG;
 use cias_host::files;
 use cias_host::outcome::ErrorClass;
+use cias_host::prompt::wrong_confirmation;
 use cias_host::system::{Sysroot, System};
 use cias_host::wait::Wait;
 use cias_master::keepalived::suspension;
@@ -349,7 +350,7 @@ pub fn release(root: &Sysroot) -> Result<String> {
 
 /// `cias promote --alone`: makes this node the only voter. The administrator confirms by typing the
 /// cluster's name.
-pub fn promote_alone(root: &Sysroot, mut input: impl BufRead) -> Result<String> {
+pub fn promote_alone(root: &Sysroot, input: impl BufRead) -> Result<String> {
     command::logged(root, "cias promote --alone", MASTER_LOG, |system| {
         refuse_package_mismatch(root)?;
         let site = installed::load(root)?;
@@ -362,13 +363,8 @@ pub fn promote_alone(root: &Sysroot, mut input: impl BufRead) -> Result<String> 
              If they are only cut off, there are TWO MASTERS. Make sure that they are off.\n\
              Type the cluster's name, {cluster}, to go on:"
         );
-        let mut typed = String::new();
-        input.read_line(&mut typed).context("reading the answer")?;
-        if typed.trim() != cluster {
-            return Err(refused(&format!(
-                "not confirmed: you typed {:?} instead of {cluster}",
-                typed.trim()
-            )));
+        if let Some(why) = wrong_confirmation(input, cluster, str::eq)? {
+            return Err(refused(&format!("not confirmed: {why}")));
         }
 
         // The prompt may have been open for a long time.

@@ -4,11 +4,12 @@
 use std::io::BufRead;
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use cias_cluster::voting::view::{ElectorView, FailoverReport, THAW_REQUEST};
 use cias_guests::failover_context::MASTER_LOG;
 use cias_host::files;
 use cias_host::outcome::ErrorClass;
+use cias_host::prompt::wrong_confirmation;
 use cias_host::system::Sysroot;
 use cias_host::wait::Wait;
 use cias_platform::command;
@@ -17,7 +18,7 @@ use cias_platform::command;
 const THAW_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Thaws the guests. The administrator confirms by typing this node's name.
-pub fn run(root: &Sysroot, mut input: impl BufRead) -> Result<String> {
+pub fn run(root: &Sysroot, input: impl BufRead) -> Result<String> {
     root.require_root("cias thaw")?;
     command::logged(root, "cias thaw", MASTER_LOG, |system| {
         let view = view_if_safe(root)?;
@@ -36,13 +37,8 @@ pub fn run(root: &Sysroot, mut input: impl BufRead) -> Result<String> {
              Make sure that the other nodes are off, or that they have no Master and run none of these guests.\n\
              Type this node's name, {name}, to go on:"
         );
-        let mut typed = String::new();
-        input.read_line(&mut typed).context("reading the answer")?;
-        if !typed.trim().eq_ignore_ascii_case(name) {
-            let found = typed.trim();
-            return Err(ErrorClass::Refused.error(format!(
-                "no guest is thawed: you typed {found:?} instead of {name}"
-            )));
+        if let Some(why) = wrong_confirmation(input, name, str::eq_ignore_ascii_case)? {
+            return Err(ErrorClass::Refused.error(format!("no guest is thawed: {why}")));
         }
 
         // The prompt may have been open for a long time.
