@@ -71,7 +71,8 @@ impl Visit<'_> {
             csrf => Serde(&self.session.csrf_token),
             notice => Serde(self.server.sessions().take_notice(&self.session.id)),
             section => self.request.path().split('/').nth(1),
-            tables => Serde(&ENTRY_TABLES),
+            // An array would become a tuple, which the template cannot join with a list.
+            tables => Serde(ENTRY_TABLES.as_slice()),
             domain => Serde(&self.snapshot.router.site.domain),
             version => Serde(&self.snapshot.version),
         };
