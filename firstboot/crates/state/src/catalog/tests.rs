@@ -37,6 +37,8 @@ fn paths_in_product() -> BTreeSet<String> {
     // These names are derived from those of peers.json and site.toml.
     paths.insert("/var/lib/cias/peers.lock".to_owned());
     paths.insert("/etc/cias/site.toml.from-0.5.0".to_owned());
+    // Nothing writes this any more, but recorded nodes have it, and each of their files needs a row.
+    paths.insert("/var/lib/cias/trip.json".to_owned());
     paths
 }
 
