@@ -6,17 +6,21 @@
 
 use std::fmt;
 
+use unicode_normalization::char::is_combining_mark;
+
 /// Longer than any message of ours.
 pub(crate) const MAX_LINE_CHARS: usize = 8000;
 
 /// Escapes line ends, control characters, invisible characters and direction overrides.
 pub fn escape_invisible(text: &str) -> String {
-    let quotes = ['"', '\'', '\\'];
     let mut shown = String::with_capacity(text.len());
-    for part in text.split_inclusive(quotes) {
-        let plain = part.strip_suffix(quotes).unwrap_or(part);
-        shown.extend(plain.escape_debug());
-        shown.push_str(&part[plain.len()..]);
+    for character in text.chars() {
+        // `escape_debug` would also escape these. Scripts such as Hindi and Thai need the marks.
+        if matches!(character, '"' | '\'' | '\\') || is_combining_mark(character) {
+            shown.push(character);
+        } else {
+            shown.extend(character.escape_debug());
+        }
     }
     shown
 }
@@ -90,7 +94,7 @@ mod tests {
         for text in [
             "",
             "\"K\u{f6}ln\" it's C:\\x",
-            "Mu\u{308}ller & Söhne, 東京",
+            "Mu\u{308}ller & Söhne, 東京, हिन्दी",
             "LAB-1  (2 \u{b5}s)",
         ] {
             assert_eq!(line(text), text);
