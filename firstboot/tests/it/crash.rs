@@ -25,8 +25,10 @@ pub fn assert_crash_leaves_backtrace(program: &Path) {
             for wanted in [
                 "panicked at firstboot/src/cli/commands.rs:",
                 "this crash is a test",
-                "cias_firstboot::cli::commands::test_crash",
-                "cias_firstboot::main",
+                // A crate's name is followed by its hash in brackets.
+                "- cias_firstboot[",
+                "]::cli::commands::test_crash",
+                "]::main",
             ] {
                 assert!(report.contains(wanted), "{wanted}:\n{report}");
             }
