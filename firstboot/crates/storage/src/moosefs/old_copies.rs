@@ -3,9 +3,10 @@
 //! A chunkserver that starts reports each copy that it finds as valid. So if the repair is cut short
 //! after the stop, whoever starts the chunkserver removes these copies first.
 
+use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use cias_host::files;
 use cias_host::system::Sysroot;
 use cias_platform::json_file::{JsonFile, Strict};
@@ -55,8 +56,11 @@ pub(super) fn remove_recorded(root: &Sysroot) {
 /// Removes only a file that the repair has given a second name, so that no data is lost.
 fn remove(root: &Sysroot, copy: &OldCopy) -> Result<()> {
     let path = root.path(&copy.path);
-    let metadata = path.metadata();
-    if metadata.is_ok_and(|file| file.ino() == copy.inode && file.nlink() > 1) {
+    let file = match path.metadata() {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
+        found => found.with_context(|| format!("reading {}", copy.path))?,
+    };
+    if file.ino() == copy.inode && file.nlink() > 1 {
         files::remove(&root.path(&copy.disk).join(CHUNK_LIST))?;
         files::remove(&path)?;
     }

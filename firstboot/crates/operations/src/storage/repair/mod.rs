@@ -54,6 +54,9 @@ pub fn run(
     let files = ranges::affected_files(local_node.root, &missing)?;
     let survey = nodes.survey(local_node, &missing)?;
     let mut plan = plan::plan(&missing, &files, &survey, &paths, accepted)?;
+    for exchange in plan.exchanges.values_mut() {
+        exchange.are_copies_invalid = true;
+    }
 
     let unnamed = nodes
         .missing_count
@@ -94,10 +97,10 @@ pub fn compare_copies(
     }
 
     let plan = compare::plan(local_node, &nodes, &paths, distrusted.as_deref())?;
-    if distrusted.is_some() && plan.exchanges.is_empty() && confirmation != Confirmation::DryRun {
-        files::remove(&local_node.root.path(REPAIR_MARKER))?;
-    }
     if plan.report.lines().is_empty() {
+        if distrusted.is_some() && confirmation != Confirmation::DryRun {
+            files::remove(&local_node.root.path(REPAIR_MARKER))?;
+        }
         return end_warnings(local_node, &paths, confirmation);
     }
     // With only the dropped copy among the originals, a later repair would not know to doubt it.

@@ -253,7 +253,10 @@ fn move_files_during_restart(system: &System, exchange: &ChunkExchange) -> Resul
         path: copy.path.clone(),
         inode: copy.inode,
     };
-    old_copies::record(root, exchange.set_aside.iter().map(old_copy))?;
+    // A restart changes nothing for a valid copy, and the administrator may yet come to trust it.
+    if exchange.are_copies_invalid {
+        old_copies::record(root, exchange.set_aside.iter().map(old_copy))?;
+    }
 
     MfsDaemon::Chunkserver.stop(system)?;
     let moved = move_files(root, exchange);
@@ -327,6 +330,7 @@ mod tests {
             ChunkExchange {
                 set_aside: vec![location],
                 install: vec![recipe],
+                are_copies_invalid: true,
             },
         )
     }
@@ -391,6 +395,27 @@ mod tests {
                 assert_eq!(served, "repaired");
                 break;
             }
+        }
+    }
+
+    #[test]
+    fn a_valid_copy_outlasts_the_next_start_if_its_exchange_never_began() {
+        for point in 0.. {
+            let (tree, mut exchange) = prepared();
+            exchange.are_copies_invalid = false;
+            let before = tree.root().read_trimmed(COPY);
+            let fake = chunkserver(&tree);
+            let system = fake.on(tree.root());
+            failpoint::cut_at(point, || {
+                move_files_during_restart(&system, &exchange).unwrap();
+            });
+            if system.root.exists("/stopped") {
+                break;
+            }
+
+            MfsDaemon::Chunkserver.stop(&system).unwrap();
+            MfsDaemon::Chunkserver.start(&system).unwrap();
+            assert_eq!(system.root.read_trimmed(COPY), before, "{point}");
         }
     }
 
