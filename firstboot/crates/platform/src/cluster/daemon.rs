@@ -215,6 +215,7 @@ mod tests {
         put(&root.path(RESTART_MARKER), "");
         let without_cluster = r#"{"nodename": "a", "version": 0}"#;
         put(&root.path(pmxcfs::MEMBERS_FILE), without_cluster);
+        put(&root.path("/etc/init.d/pveproxy"), "x");
 
         let fake = Fake::default().fails("service cman start", 1, "no such node");
         assert_fails(
@@ -223,6 +224,7 @@ mod tests {
             "cman does not start",
         );
         assert!(stack::is_restart_interrupted(&root));
+        assert!(fake.lines().contains(&"service pveproxy start".into()));
     }
 
     #[test]

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, bail, ensure};
 use cias_host::outcome::ErrorClass;
 use cias_host::runner::Command;
 use cias_host::system::{Sysroot, System};
@@ -174,12 +174,20 @@ pub fn finish_restart(system: &System) -> Result<()> {
         daemon::start_and_wait(system)?;
     }
     // A new pmxcfs shows no cluster until the daemon has run, so that wait cannot tell.
-    ensure!(
-        processes::is_running(root, "corosync") || conf::configured_name(root).is_none(),
-        "{} does not start: {} shows why",
-        super::of(root).daemon(),
-        super::of(root).log_advice()
-    );
+    if !processes::is_running(root, "corosync") && conf::configured_name(root).is_some() {
+        // The web interface works without the daemon. This is repeated, so it restarts nothing.
+        for service in DATABASE_READERS {
+            if init::is_installed(root, service) {
+                init::force(system, service, ServiceAction::Start)?;
+            }
+        }
+        let stack = super::of(root);
+        bail!(
+            "{} does not start: {} shows why",
+            stack.daemon(),
+            stack.log_advice()
+        );
+    }
 
     // pveproxy publishes root's keys when it starts, so pmxcfs should have caught up.
     liveness::wait_until(system.runner, MOUNT_TIMEOUT, || liveness::is_writable(root))?;
