@@ -167,11 +167,12 @@ fn ask_for_limits(system: &System) -> Result<NodeLimits> {
             continue;
         }
         let ask = remote::ssh_command(system, &peer)?.arg(&print);
-        let answer = system.runner.output(&ask)?;
-        if answer.code != 0 {
-            silent.push(peer.name);
-        } else if limits::of_node(storage::of(root), &answer.stdout).is_some() {
-            return Ok(NodeLimits::SomeHaveOne);
+        match system.runner.run(&ask) {
+            Ok(answer) if limits::of_node(storage::of(root), &answer.stdout).is_some() => {
+                return Ok(NodeLimits::SomeHaveOne);
+            }
+            Ok(_) => {}
+            Err(_) => silent.push(peer.name),
         }
     }
     Ok(if silent.is_empty() {
