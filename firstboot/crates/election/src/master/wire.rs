@@ -83,7 +83,7 @@ pub struct PeerStatus {
     /// for `cias dead`.
     #[serde(rename = "batch", skip_serializing_if = "std::ops::Not::not")]
     pub reads_batches: bool,
-    /// ONLY-FOR-0.5.0: it warns of a witness that does not say that it keeps [`VoterSet::sole_copy`].
+    /// The sender keeps [`VoterSet::sole_copy`]. No package upgrades a witness, so an old one may not.
     #[serde(rename = "sole", skip_serializing_if = "std::ops::Not::not")]
     pub keeps_sole_copy: bool,
     /// Only the Master says this: under the voter set with this count of changes, each change of the

@@ -7,6 +7,7 @@ use cias_cluster::voting::view::{
     ELECTOR_ERROR_FILE, ElectorView, FAILOVER_ERROR_FILE, FailoverReport,
 };
 use cias_election::founder::MachineId;
+use cias_election::master::metadata::QuorumState;
 use cias_election::master::state::ElectorPhase;
 use cias_election::master::voter_set;
 use cias_election::master::voters::WITNESS_ID;
@@ -152,6 +153,16 @@ fn metadata_warnings(view: &ElectorView, report: &FailoverReport) -> Vec<String>
                  confirm them, and `cias doctor` shows why"
             ));
         }
+    }
+    let is_old_witness = |(id, status): (MachineId, &PeerStatus)| {
+        id == WITNESS_ID && view.is_voter(id) && !status.keeps_sole_copy
+    };
+    if report.quorum != QuorumState::Unused && view.reachable().any(is_old_witness) {
+        warnings.push(
+            "a takeover can lose the last changes: the witness runs an earlier release, so copy \
+             /usr/sbin/cias-firstboot to it again"
+                .to_owned(),
+        );
     }
     warnings
 }
@@ -508,13 +519,21 @@ mod tests {
         let mut view = single_voter_view(ElectorPhase::Master);
         let voter_set = view.voter_set.as_mut().unwrap();
         voter_set.sole_copy = Some(2);
+        voter_set.voters = VoteWeights::new([view.me, WITNESS_ID], view.me);
+        let witness = ElectionPeer {
+            status: PeerStatus::default(),
+            last_heard: view.written_at,
+            heartbeat: None,
+        };
+        view.peers.insert(WITNESS_ID, witness);
         let report = FailoverReport {
+            quorum: QuorumState::Pending,
             unpatched_nodes: vec![Ipv4Addr::new(10, 0, 0, 7)],
             ..FailoverReport::default()
         };
 
         let found = ElectionStatus::from_view(&view, &report).lines().join("\n");
-        for wanted in ["confirms changes alone", "10.0.0.7"] {
+        for wanted in ["confirms changes alone", "10.0.0.7", "earlier release"] {
             assert!(found.contains(wanted), "{found}");
         }
     }
