@@ -9,6 +9,7 @@ use cias_guests::local::autostart;
 use cias_health::status::{CurrentStep, NodeStatus, OverallState, is_journal_locked};
 use cias_host::system::{Sysroot, System};
 use cias_platform::cluster::liveness;
+use cias_platform::init;
 use cias_setup::provision;
 use cias_site::Site;
 use cias_state::backoff::Backoff;
@@ -56,9 +57,12 @@ impl Supervisor {
     }
 
     /// What is missing of all that `cias run` has set up. Nothing counts until that run is done,
-    /// because the agent repeats an unfinished run anyway.
+    /// because the agent repeats its own unfinished run anyway.
     fn find_missing(&self) -> Result<Vec<String>> {
         let state = journal::read(&self.root)?.unwrap_or_default();
+        if was_run_killed(&self.root, &state) {
+            return Ok(vec!["the rest of a killed `cias run`".to_owned()]);
+        }
         if !is_supervised(&self.root, &state) {
             return Ok(Vec::new());
         }
@@ -98,6 +102,17 @@ fn master_steps_not_yet_run(
     names
         .filter(|name| !has_run(name) && ordinary_steps.iter().all(|step| step.name() != name))
         .collect()
+}
+
+/// Was a run killed in this boot, such as one that `cias recover` or `cias site apply` had started?
+/// Nobody else would finish it. A run that the administrator ends with Ctrl-C clears the boot's id.
+fn was_run_killed(root: &Sysroot, state: &JournalState) -> bool {
+    let status = NodeStatus::from_journal(state, is_journal_locked(root));
+    status.state == OverallState::Interrupted
+        && status.stage.as_deref() == Some(journal::PROVISION_STAGE)
+        && state.boot_id.is_some()
+        && state.boot_id == engine::current_boot_id(root)
+        && !init::is_shutting_down(root)
 }
 
 /// Has `cias run` finished, apart from guests that do not start?
@@ -284,6 +299,30 @@ mod tests {
             &root,
             &state("before", done, &[(autostart::START_GUESTS_STEP, done)])
         ));
+    }
+
+    #[test]
+    fn a_killed_run_is_missing_but_not_one_that_works_or_was_ended_by_hand() {
+        let tree = Tree::from_text("/proc/sys/kernel/random/boot_id = now\n/var/lib/cias/\n");
+        let supervisor = Supervisor {
+            root: tree.root(),
+            site: example_site(),
+            time_scale: 1,
+        };
+        for (boot, losses) in [(Some("now"), 1), (Some("before"), 0), (None, 0)] {
+            let mut at_work = journal::Journal::open(&tree.root()).unwrap();
+            at_work
+                .update(|state| {
+                    state.boot_id = boot.map(str::to_owned);
+                    state.stage_mut(journal::IDENTITY_STAGE).progress = WorkProgress::Done;
+                    state.stage_mut(journal::PROVISION_STAGE).progress = WorkProgress::Working;
+                })
+                .unwrap();
+            assert_eq!(supervisor.find_missing().unwrap(), [""; 0]);
+
+            drop(at_work);
+            assert_eq!(supervisor.find_missing().unwrap().len(), losses, "{boot:?}");
+        }
     }
 
     #[test]
