@@ -66,9 +66,11 @@ fn record_new_write(name: &str) -> bool {
         return false;
     }
 
-    // Leave out path components with a time stamp, which differ in each run.
+    // Leave out path components with a time stamp, which differ in each run. The manual pages that
+    // an upgrade copies count as one write, because each kill takes a cluster ten seconds.
     let stable_parts: Vec<&str> = name
         .split('/')
+        .take_while(|part| *part != "man8")
         .filter(|part| part.matches(char::is_numeric).count() < 9)
         .collect();
     let line = stable_parts.join("/") + "\n";
