@@ -444,7 +444,7 @@ pub(crate) struct ChunkExchange {
     pub(crate) set_aside: Vec<CopyLocation>,
     /// These have been staged.
     pub(crate) install: Vec<ChunkRecipe>,
-    /// MooseFS counts none of `set_aside` as valid, until the chunkserver starts with them.
+    /// None of `set_aside` counts as valid, until the chunkserver starts with them.
     /// ONLY-FOR-0.5.0: the default, since it does not say this.
     #[serde(default)]
     pub(crate) are_copies_invalid: bool,
