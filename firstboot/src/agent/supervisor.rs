@@ -17,7 +17,7 @@ use cias_state::engine;
 use cias_state::journal::{self, JournalState};
 use cias_state::repeated_error::RepeatedError;
 use cias_state::role::MasterRole;
-use cias_storage::moosefs::steps;
+use cias_storage::moosefs::{daemon, steps};
 
 const SUPERVISION_INTERVAL: Duration = Duration::from_secs(15);
 
@@ -113,6 +113,7 @@ fn was_run_killed(root: &Sysroot, state: &JournalState) -> bool {
         && state.boot_id.is_some()
         && state.boot_id == engine::current_boot_id(root)
         && !init::is_shutting_down(root)
+        && !daemon::services_were_stopped(root)
 }
 
 /// Has `cias run` finished, apart from guests that do not start?
@@ -171,6 +172,7 @@ mod tests {
     use std::sync::Mutex;
 
     use cias_host::testing::Tree;
+    use cias_host::testing::cluster::put;
     use cias_site::testing::example_site;
     use cias_state::journal::WorkProgress;
 
@@ -309,7 +311,7 @@ mod tests {
             site: example_site(),
             time_scale: 1,
         };
-        for (boot, losses) in [(Some("now"), 1), (Some("before"), 0), (None, 0)] {
+        for (boot, losses) in [(None, 0), (Some("before"), 0), (Some("now"), 1)] {
             let mut at_work = journal::Journal::open(&tree.root()).unwrap();
             at_work
                 .update(|state| {
@@ -323,6 +325,10 @@ mod tests {
             drop(at_work);
             assert_eq!(supervisor.find_missing().unwrap().len(), losses, "{boot:?}");
         }
+
+        // `cias end-services` has asked for quiet after the last of these runs was killed.
+        put(&tree.root().path("/run/cias/services-ended"), "");
+        assert_eq!(supervisor.find_missing().unwrap(), [""; 0]);
     }
 
     #[test]
