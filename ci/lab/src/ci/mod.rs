@@ -32,6 +32,10 @@ const SLOWEST_MEASUREMENT: Duration = Duration::from_mins(12);
 /// The slowdown of a slow machine. A few named jobs assume it, because measuring takes minutes.
 const ASSUMED_SLOWDOWN: f64 = 3.0;
 
+/// The measurement has the machine to itself, but the jobs share it. Beside two clusters, an emulated
+/// server gets about half a processor, even on the quickest machine.
+const LEAST_SLOWDOWN: f64 = 2.0;
+
 /// At most one job starts in this time, because a cluster is busiest while it boots.
 const START_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -87,7 +91,7 @@ pub fn run(options: &CiOptions, work: &Path) -> Result<()> {
         None if budget < SLOWEST_MEASUREMENT => {
             return conclude(results, &waiting);
         }
-        None => prepare_and_measure()?,
+        None => prepare_and_measure()?.max(LEAST_SLOWDOWN),
     };
     eprintln!("lab: this machine takes {slowdown:.1} times as long as a quick one");
     eprintln!("lab: the jobs' logs are in {}", directory.display());
