@@ -79,6 +79,8 @@ fn founders_of_a_site_and_of_its_edited_copy_name_the_keys_and_do_not_merge() {
     // A new server hears both Masters, and must ask that of its own site.
     let new = Server::new(&mut home_lan, 3, "");
     new.wait_for_phase("offered");
+    // The phase alone does not show that the offer has been saved.
+    new.wait_for("a saved offer", |_| !new.saved_state()["offer"].is_null());
     assert_eq!(new.saved_state()["offer"]["master"], "10.254.0.1");
     for server in &masters {
         assert_eq!(server.published()["phase"], "serving");
