@@ -63,7 +63,7 @@ fn fates_after_loss(root: &Sysroot, site: &Site, node: &str) -> Result<BTreeMap<
             && owner != node
         {
             let guest = GuestConfig::read(root, &kind.config_file(&owner, id))?;
-            fates.insert(id, forecast.after_move(&guest, &owner)?);
+            fates.insert(id, forecast.after_move(&guest, node, &owner)?);
         }
     }
     Ok(fates)
@@ -232,15 +232,29 @@ impl<'a> Forecast<'a> {
         fates
     }
 
-    /// The fate of a guest that has gone from a dead node to `owner`.
-    fn after_move(&self, guest: &GuestConfig, owner: &str) -> Result<Fate> {
+    /// The fate of a guest that has gone from the dead node `lost` to `owner`.
+    fn after_move(&self, guest: &GuestConfig, lost: &str, owner: &str) -> Result<Fate> {
+        let is_running = running::RunningGuests::read(self.root, self.view, owner)?.contains(guest);
+
+        // ha-manager also moves a guest to a node that lacks its storage, bridge or snippet, and
+        // needs some rounds to give up there.
+        let stranded = Guest::new(guest.clone(), lost, GuestState::Down);
+        let target = self.targets.as_ref().and_then(|it| it.nodes.get(owner));
+        if !is_running
+            && self.restarter.keeps_running(guest.id)
+            && target.is_some_and(|node| crate::objection(&stranded, owner, node).is_some())
+            && let Some((_, fate)) = self.fates_by_placement(lost, vec![stranded]).pop_first()
+        {
+            return Ok(fate);
+        }
+
         let obstacle =
             |cause| Obstacle::new(ObstacleKind::Circumstance, cause, "see `cias doctor`");
         let is_left_to_ha =
             self.restarter.keeps_running(guest.id) && !self.restarter.has_given_up(owner, guest.id);
         let is_up_or_starting = is_left_to_ha
             || moves::find(self.root, guest.id)?.is_some_and(|it| it.outcome.is_none())
-            || running::RunningGuests::read(self.root, self.view, owner)?.contains(guest);
+            || is_running;
 
         Ok(if !is_up_or_starting {
             Fate::Uncertain(obstacle(format!(

@@ -15,7 +15,8 @@ use cias_election::master::wire::PeerStatus;
 use cias_host::system::Sysroot;
 use cias_host::testing::Tree;
 use cias_host::testing::cluster::join;
-use cias_platform::guests::{GuestKind, config};
+use cias_platform::guests::GuestKind;
+use cias_platform::guests::config::{self, GuestConfig};
 use cias_platform::testing::mark_as_pve9;
 use cias_site::testing::example_site;
 use cias_state::role::ELECTOR_VIEW_FILE;
@@ -93,6 +94,28 @@ fn a_vm_that_the_heartbeat_omits_has_the_fate_of_the_others_on_9() {
     assert!(matches!(of_first, Fate::StaysDown(_)), "{of_first:?}");
     assert_eq!(fate_of(&root, &view, 220), of_first);
     assert_eq!(fate_of(&root, &view, 221), Fate::Off);
+}
+
+#[test]
+fn a_guest_that_ha_manager_has_moved_to_where_it_cannot_start_does_not_count_as_restarting() {
+    let (tree, view) = site_with_a_full_node("hookscript: local:snippets/hook\n");
+    let root = tree.root();
+    mark_as_pve9(&root);
+    put(&root, "/etc/pve/ha/resources.cfg", "vm: 101\n");
+    let moved = GuestConfig::read(&root, &config::vm_config_file("b", 101)).unwrap();
+
+    let fate_with = |snippets| {
+        put(&root, "/etc/pve/nodes/a/cias-snippets.json", snippets);
+        let site = example_site();
+        let forecast = Forecast::read(&root, &site, Some(&view)).unwrap();
+        forecast.after_move(&moved, "b", "a").unwrap()
+    };
+    assert_eq!(fate_with(r#"["local:snippets/hook"]"#), Fate::Restarts);
+    let fate = fate_with("[]");
+    assert!(
+        matches!(&fate, Fate::StaysDown(it) if it.cause.contains("does not exist on a")),
+        "{fate:?}"
+    );
 }
 
 #[test]
