@@ -6,7 +6,7 @@
 
 pub mod action_outcome;
 pub mod bring_up;
-pub mod default_route;
+mod default_route;
 pub mod enrol_session;
 pub mod firewall_rules;
 mod founder_address;

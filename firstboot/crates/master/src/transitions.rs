@@ -19,9 +19,9 @@ use cias_host::{files, interfaces};
 use cias_platform::{command, init};
 use cias_site::{Site, installed};
 
-use crate::role;
 use crate::services::{self, StopReason};
-use crate::wan_route::WanRoute;
+use crate::wan_route::{self, WanRoute};
+use crate::{default_route, role};
 
 const KEEPALIVED_LOG: &str = "/var/log/cias/keepalived.log";
 
@@ -104,7 +104,7 @@ fn apply_transition(
         None => log::info!("promote: {vip} is here; the site has no WAN address"),
         Some(route) => {
             route.add(system.runner)?;
-            crate::default_route::update(system, site)?;
+            default_route::update(system, site)?;
             log::info!("promote: {vip} is here; {}", route.describe());
         }
     }
@@ -126,6 +126,29 @@ fn demote(system: &System, vip: Ipv4Addr, has_vip: impl Fn() -> Result<bool>) ->
 
     log::info!("demote: {vip} is not here");
     services::stop(system, StopReason::AddressesGone)
+}
+
+/// Whether the routes do not fit the WAN address, as after a call that was killed.
+pub fn routes_need_repair(system: &System, site: &Site) -> Result<bool> {
+    let Some(route) = WanRoute::of(&site.network) else {
+        return Ok(false);
+    };
+    Ok(
+        wan_route::has_rule(system.runner)? != route.is_address_here()?
+            || default_route::needs_update(system, site)?,
+    )
+}
+
+/// Gives the node the routes that go with the addresses that it has.
+pub fn repair_routes(system: &System, site: &Site) -> Result<()> {
+    let _lock = files::lock_blocking(&system.root.path(TRANSITION_LOCK))?;
+    match WanRoute::of(&site.network) {
+        Some(route) if route.is_address_here()? => {
+            route.add(system.runner)?;
+            default_route::update(system, site)
+        }
+        _ => wan_route::remove(system.runner).map(drop),
+    }
 }
 
 /// The VIP, and whether this node has it now. `None` before keepalived has run.

@@ -8,6 +8,7 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use anyhow::Result;
+use cias_host::interfaces;
 use cias_host::runner::{Command, Runner};
 use cias_host::system::System;
 use cias_site::{InterfaceAddress, Network, NetworkConfig};
@@ -45,6 +46,10 @@ impl WanRoute {
             "traffic from {} leaves through {}",
             self.wan.address, self.router
         )
+    }
+
+    pub(crate) fn is_address_here(&self) -> Result<bool> {
+        interfaces::has_address(self.wan.address)
     }
 
     /// Adds what is missing, and removes rules for an address that the site had before.
@@ -97,6 +102,12 @@ impl WanRoute {
         }
         Ok(())
     }
+}
+
+/// [`WanRoute::add`] sets this rule after its routes, and [`remove`] deletes it after the others.
+pub(crate) fn has_rule(runner: &dyn Runner) -> Result<bool> {
+    let rules = runner.run(&ip("rule").arg("show"))?.stdout;
+    Ok(!rule_sources(&rules).is_empty())
 }
 
 /// Removes all that [`WanRoute::add`] may have added, for any address, and the Master's default

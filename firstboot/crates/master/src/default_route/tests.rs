@@ -10,6 +10,7 @@ use cias_site::testing::example_with;
 
 use super::{needs_update, update};
 use crate::testing::{WAN_SETTINGS, site_with_gateway};
+use crate::transitions::{repair_routes, routes_need_repair};
 use crate::wan_route::{self, WanRoute};
 
 /// The source address that a new connection to `destination` gets. Nothing is sent.
@@ -80,10 +81,10 @@ fn the_masters_own_connections_bypass_the_gateway_vm_and_its_answers_to_forwarde
 }
 
 #[test]
-fn a_promotion_or_a_demotion_that_is_cut_short_is_finished_by_the_next_of_either() {
+fn a_promotion_or_a_demotion_that_is_cut_short_is_finished_by_the_agent_or_the_next_of_either() {
     cias_host::needs_root!();
     in_new_network(|| {
-        let tree = Tree::from_text("/etc/\n");
+        let tree = Tree::from_text("/run/cias/\n");
         let site = site_with_gateway();
         let runner = cias_platform::programs::quiet_runner();
         let system = System::new(tree.root(), &runner);
@@ -124,6 +125,26 @@ fn a_promotion_or_a_demotion_that_is_cut_short_is_finished_by_the_next_of_either
                 );
                 if !was_cut {
                     assert!(point > 1);
+                    break;
+                }
+            }
+        }
+
+        for is_master in [true, false] {
+            for point in (1..).step_by(2) {
+                shell("ip address replace 192.0.2.101/24 dev vmbr0");
+                change(!is_master);
+                if !is_master {
+                    shell("ip address delete 192.0.2.101/24 dev vmbr0");
+                }
+                let was_cut = failpoint::cut_at(point, || change(is_master));
+                if routes_need_repair(&system, &site).unwrap() {
+                    repair_routes(&system, &site).unwrap();
+                }
+                let wanted = &wanted[usize::from(is_master)];
+                assert_eq!(routing(is_master), *wanted, "{is_master} {point}");
+                assert!(!routes_need_repair(&system, &site).unwrap());
+                if !was_cut {
                     break;
                 }
             }
