@@ -119,6 +119,25 @@ fn a_server_that_never_joined_is_named_by_those_that_wait_and_can_start_over() {
 }
 
 #[test]
+fn a_start_over_that_is_killed_at_any_failpoint_can_be_repeated() {
+    for point in 1.. {
+        let node = Node::new("fresh-node", "");
+        node.stub("reboot", None);
+        let cut = node.cias(&["start-over"], &[("CIAS_FAILPOINT", &format!("#{point}"))]);
+        if cut.status.success() {
+            assert!(point > 4, "{point}");
+            break;
+        }
+        assert_eq!(cut.status.code(), None, "{point}: {cut:?}");
+        let has_rebooted = || node.read("calls").contains("reboot");
+        assert!(node.path(REJOIN_MARKER).exists() || !has_rebooted());
+
+        node.assert_exit(0, &["start-over"]);
+        assert!(node.path(REJOIN_MARKER).exists() && has_rebooted());
+    }
+}
+
+#[test]
 fn start_over_refuses_whatever_is_or_was_a_node_or_may_have_guests() {
     let assert_refused = |node: &Node, code: i32, reason: &str| {
         let (_, printed) = node.assert_exit(code, &["start-over"]);

@@ -63,7 +63,10 @@ fn rename_one_by_one(rack: &mut Rack, start_over: &GuideStep) -> Result<()> {
     let founder = &rack.servers[0];
     let boots = founder.boot_count();
     // The reboot may end the shell, so its exit code says nothing.
-    founder.output(&start_over.command())?;
+    let command = start_over.command();
+    founder.output(&format!(
+        "(export CIAS_FAILPOINT='command reboot before'; {command}); [ $? = 137 ] && {command}"
+    ))?;
     rack.retry(|| {
         ensure!(founder.boot_count() > boots, "the server has not rebooted");
         Ok(())

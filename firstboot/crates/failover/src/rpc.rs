@@ -12,6 +12,7 @@ use anyhow::{Result, anyhow};
 use cias_election::founder::MachineId;
 use cias_guests::Plan;
 use cias_guests::takeover::ownership_check::OwnershipReply;
+use cias_host::failpoint;
 use cias_storage::moosefs::history::{LocalMetadata, MetadataSummary};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -146,6 +147,7 @@ impl<'a> Client<'a> {
             .send_json(&Request::DeadWithPlan(name.to_owned()))?;
         self.channel
             .send_stream(serde_json::to_vec(shown)?.as_slice())?;
+        failpoint::hit("request after");
         self.channel.receive_json()
     }
 
@@ -163,6 +165,7 @@ impl<'a> Client<'a> {
 
     fn exchange<T: DeserializeOwned>(&mut self, request: &Request) -> Result<Reply<T>> {
         self.channel.send_json(request)?;
+        failpoint::hit("request after");
         self.channel.receive_json()
     }
 }

@@ -6,7 +6,8 @@
 //! - `CIAS_FAILPOINT=#N` kills it at the N-th point reached, counting from 1.
 //! - `CIAS_FAILPOINT_LIST=FILE` appends the name of each point reached to FILE.
 //! - `CIAS_FAILPOINT_EACH=FILE` kills it after the first disk write that FILE does not list yet,
-//!   and adds that write to FILE.
+//!   and adds that write to FILE. In the subcommand that `CIAS_FAILPOINT_EVERY` names, so does each
+//!   other point after an effect, such as a command or a request.
 #![cfg_attr(
     feature = "failpoints",
     expect(
@@ -45,24 +46,26 @@ pub fn hit(name: &str) {
     }
 
     let wanted = std::env::var("CIAS_FAILPOINT").unwrap_or_default();
-    if wanted == name || wanted == format!("#{count}") || record_new_write(name) {
+    if wanted == name || wanted == format!("#{count}") || record_new_point(name) {
         // No destructor and no flush runs after this: that is what a power cut looks like to a
         // process.
         let _ = nix::sys::signal::kill(nix::unistd::Pid::this(), nix::sys::signal::Signal::SIGKILL);
     }
 }
 
-/// Adds a disk write to the list in `CIAS_FAILPOINT_EACH`, and returns whether it was new.
+/// Adds a point to the list in `CIAS_FAILPOINT_EACH`, and returns whether it was new.
 #[cfg(feature = "failpoints")]
-fn record_new_write(name: &str) -> bool {
+fn record_new_point(name: &str) -> bool {
+    static PASSED: std::sync::Mutex<Vec<String>> = std::sync::Mutex::new(Vec::new());
     let Some(list) = std::env::var_os("CIAS_FAILPOINT_EACH") else {
         return false;
     };
 
-    let is_write = ["write /", "rename /", "remove /", "sync /"]
-        .iter()
-        .any(|verb| name.starts_with(verb));
-    if !is_write || !name.ends_with(" after") || name.contains(" /run/") {
+    let verbs = ["write /", "rename /", "remove /", "sync /"];
+    let is_write = verbs.iter().any(|verb| name.starts_with(verb)) && !name.contains(" /run/");
+    let subcommand = std::env::var("CIAS_FAILPOINT_EVERY").ok();
+    let wants_every = subcommand.is_some() && subcommand == std::env::args().nth(1);
+    if !name.ends_with(" after") || !(is_write || wants_every) {
         return false;
     }
 
@@ -73,7 +76,13 @@ fn record_new_write(name: &str) -> bool {
         .take_while(|part| *part != "man8")
         .filter(|part| part.matches(char::is_numeric).count() < 9)
         .collect();
-    let line = stable_parts.join("/") + "\n";
+    let mut line = stable_parts.join("/") + "\n";
+    if !is_write && let Ok(mut passed) = PASSED.lock() {
+        // All commands of one program have one name, so they are told apart by their order.
+        passed.push(line.clone());
+        let number = passed.iter().filter(|it| **it == line).count();
+        line = format!("#{number} {line}");
+    }
     let known = std::fs::read_to_string(&list).unwrap_or_default();
     if known.contains(&line) {
         return false;

@@ -18,7 +18,35 @@ pub(super) fn run_with_kills(rack: &Rack, index: usize, line: &str) -> Result<()
 
 /// The same for a command that refuses to be repeated after its last write. So an attempt may also
 /// fail without a kill, if `check_done` succeeds then.
+///
+/// A long command passes hundreds of other failpoints, and a kill takes a cluster some seconds. So
+/// only `CIAS_SWEEP=all` kills it at those too.
 pub(super) fn run_with_kills_until(
+    rack: &Rack,
+    index: usize,
+    line: &str,
+    check_done: impl Fn() -> Result<()>,
+) -> Result<()> {
+    if std::env::var("CIAS_SWEEP").is_ok_and(|share| share == "all") {
+        return run_with_every_kill(rack, index, line, check_done);
+    }
+    repeat_until_done(rack, index, line, check_done)
+}
+
+/// Like [`run_with_kills_until`], with a kill after each of the command's other failpoints too.
+pub(super) fn run_with_every_kill(
+    rack: &Rack,
+    index: usize,
+    line: &str,
+    check_done: impl Fn() -> Result<()>,
+) -> Result<()> {
+    let mut words = line.split(' ').skip_while(|word| *word != "cias");
+    let subcommand = words.nth(1).context("the line runs no command of `cias`")?;
+    let line = format!("export CIAS_FAILPOINT_EVERY={subcommand}; {line}");
+    repeat_until_done(rack, index, &line, check_done)
+}
+
+fn repeat_until_done(
     rack: &Rack,
     index: usize,
     line: &str,
@@ -132,7 +160,7 @@ fn run_outside_penalty(rack: &Rack, index: usize, line: &str) -> Result<Result<S
     };
 
     rack.retry(
-        || match rack.servers[index].run(&format!("{FAILPOINT_VARIABLE} {line}")) {
+        || match rack.servers[index].run(&format!("export {FAILPOINT_VARIABLE}; {line}")) {
             Err(error) if was_dropped(&error) => Err(error),
             result => Ok(result),
         },

@@ -22,6 +22,7 @@ mod ha_side_effects;
 mod hangups;
 mod hooks;
 mod interrupted;
+mod interrupted_commands;
 mod interrupted_departures;
 mod mail_relay;
 mod many_moves;
@@ -425,6 +426,18 @@ pub(crate) const ALL: &[Scenario] = &[
         image: ImageVariant::Pve9,
         run: |lab| run_on_cluster(lab, "update-cut", 3, update::with_kills),
     },
+    scenario!(
+        "commands-cut",
+        3,
+        interrupted_commands::of_three_nodes,
+        "`cias switch`, `dead`, `enrol` and the other short commands are killed at each failpoint"
+    ),
+    scenario!(
+        "overrides-cut",
+        2,
+        interrupted_commands::of_two_nodes,
+        "the same for `cias thaw`, `promote --alone` and `rival-chunks`"
+    ),
     scenario!(
         "hangups",
         3,

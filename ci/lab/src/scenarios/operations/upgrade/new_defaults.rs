@@ -5,6 +5,7 @@ use toml_edit::DocumentMut;
 
 use super::check_guests_write;
 use crate::rack::{NODE_NAMES, Rack};
+use crate::scenarios::operations::interrupted::run_with_kills;
 
 const FINISH: &str = "cias upgrade --finish";
 
@@ -49,7 +50,7 @@ pub(super) fn take_all(rack: &Rack) -> Result<()> {
 
     let plan = format!("{}: changes moosefs.closed", NODE_NAMES[2]);
     rack.wait_on(1, &format!("{FINISH} --dry-run | grep '{plan}$'"))?;
-    rack.run_and_show(1, &format!("{FINISH} --yes"), &["all 3 nodes have"])?;
+    run_with_kills(rack, 1, &format!("{FINISH} --yes"))?;
     let connect = "ip netns exec outsider timeout 5 bash -c ': </dev/tcp/cias-pve-master/9421'";
     server.run_expecting(connect, 1, &["refused"])?;
     server.run("ip link delete outsider && ip netns delete outsider")?;
