@@ -102,7 +102,7 @@ Examples:
     /// and warnings, including what the cluster will not do, go to standard error. Nothing is
     /// written.
     #[command(after_long_help = "\
-Exit codes: 0 no finding; 3 findings, or the ISO is not usable.
+Exit codes: 0 no finding; 3 findings, an unusable ISO, or no release is named.
 
 Examples:
   cias-builder check site.toml

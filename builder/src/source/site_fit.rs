@@ -5,10 +5,10 @@ use std::path::Path;
 use anyhow::{Context, Result};
 use cias_machine::install::site_check;
 use cias_site::tables::KnownNames;
-use cias_site::{Finding, LoadedSite, ProxmoxVersion, Site, region};
+use cias_site::{Finding, LoadedSite, ProxmoxVersion, region};
 
 use crate::formats::iso9660::IsoImage;
-use crate::io::{output, quote};
+use crate::io::quote;
 use crate::source::family::{self, Family};
 use crate::source::secrets::{SecretsArgs, findings_error};
 
@@ -36,22 +36,6 @@ impl SiteTarget {
             family,
             names: family.builtin_names(),
         }
-    }
-
-    /// The target that `site` names. If it names none, the user is told what is assumed.
-    pub(crate) fn of_site(site: &Site) -> Self {
-        match site.proxmox.version {
-            Some(version) => Self::of_version(version),
-            None => Self::assume("set proxmox.version = \"9\" in the site file"),
-        }
-    }
-
-    /// The target if nothing names one. The note offers `alternative` besides an ISO.
-    pub(crate) fn assume(alternative: &str) -> Self {
-        output::note(&format!(
-            "assuming Proxmox VE 3.2; for Proxmox VE 9, give --iso or {alternative}"
-        ));
-        Self::of_version(ProxmoxVersion::Pve3)
     }
 
     /// What this target can't carry out in a valid site, in the order of the file.

@@ -39,8 +39,7 @@ pub struct CheckArgs {
     pub no_secrets: bool,
     /// Check the site for this ISO: its release, countries, keyboards and time zones
     ///
-    /// Without it the site is checked for the release in its proxmox.version, or else for
-    /// Proxmox VE 3.2.
+    /// Without it the site must have proxmox.version.
     #[arg(long, value_name = "IN")]
     pub iso: Option<PathBuf>,
     /// Suppose that `build` adds the packages of this directory; may be given several times
@@ -94,8 +93,14 @@ fn target_without_iso(
     loaded: &LoadedSite,
     args: &CheckArgs,
 ) -> Result<(SiteTarget, PackageSelection)> {
+    let Some(version) = loaded.site.proxmox.version else {
+        let shown = cias_site::escape_invisible(&args.site.display().to_string());
+        return Err(ErrorClass::BadInput.error(format!(
+            "Proxmox VE 3.2 and 9 accept different keys, and have different plans: give --iso, or set proxmox.version in {shown}"
+        )));
+    };
     let given = local_debs::collect_local_debs(Vec::new(), &args.packages)?;
-    let target = SiteTarget::of_site(&loaded.site);
+    let target = SiteTarget::of_version(version);
     let rules = target.family.package_rules();
     let selection = PackageSelection::for_any_image(rules, &given, &args.without)?;
     Ok((target, selection))
@@ -155,7 +160,7 @@ fn print_plan(
         return output::print_json(&json!({
             "site": loaded.site,
             "platform": family.platform().name(),
-            "platform_assumed": args.iso.is_none() && loaded.site.proxmox.version.is_none(),
+            "platform_assumed": false,
             "plan": plan,
             "automatic_actions": actions,
             "warnings": warnings,

@@ -99,10 +99,12 @@ pub fn run(args: &mut InitArgs) -> Result<()> {
     {
         log::warn!("without --gateway-vm-password-hash-file, {NO_GATEWAY_PASSWORD}");
     }
+    // `check` assumes no release.
+    let placeholder = version.is_none().then_some(Path::new("proxmox-ve.iso"));
     log::info!(
         "next: {} check{} {}",
         quote::own_command(),
-        iso_option(args.iso.as_deref()),
+        iso_option(args.iso.as_deref().or(placeholder)),
         quote::path(&args.out)
     );
     Ok(())
@@ -131,7 +133,10 @@ fn choose_target(args: &InitArgs) -> Result<(SiteTarget, Option<ProxmoxVersion>)
     {
         SiteTarget::of_version(ProxmoxVersion::Pve9)
     } else {
-        return Ok((SiteTarget::assume("--proxmox-version 9"), None));
+        output::note(
+            "assuming Proxmox VE 3.2; for Proxmox VE 9, give --iso or --proxmox-version 9",
+        );
+        return Ok((SiteTarget::of_version(ProxmoxVersion::Pve3), None));
     };
     let version = target.family.platform().site_version();
     Ok((target, Some(version)))

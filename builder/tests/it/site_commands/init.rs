@@ -260,7 +260,11 @@ fn a_suggested_command_can_be_pasted_whatever_the_file_is_called() {
         let out = format!("--out={name}");
         let output = builder(
             dir.path(),
-            &[&["init", &out], &REQUIRED_OPTIONS[..]].concat(),
+            &[
+                &["init", &out, "--proxmox-version=9"],
+                &REQUIRED_OPTIONS[..],
+            ]
+            .concat(),
         );
         let errors = text(&output.stderr);
         let next = errors

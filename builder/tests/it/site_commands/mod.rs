@@ -39,12 +39,12 @@ fn text(bytes: &[u8]) -> String {
 }
 
 fn init(dir: &Path) -> Output {
-    init_with(dir, "")
+    init_with(dir, "--proxmox-version 3.2")
 }
 
 /// Runs `check` with these options on a fresh site after `change` to its text.
 fn check_changed(dir: &Path, change: impl FnOnce(String) -> String, options: &[&str]) -> Output {
-    init_with(dir, "--proxmox-version 3.2");
+    init(dir);
     let path = dir.join("site.toml");
     std::fs::write(&path, change(std::fs::read_to_string(&path).unwrap())).unwrap();
     builder(dir, &[&["check", "site.toml"], options].concat())

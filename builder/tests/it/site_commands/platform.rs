@@ -64,11 +64,14 @@ fn check_and_match_follow_the_recorded_release_and_only_check_assumes_one() {
     }
 
     assert!(text(&init_with(dir, "--force").stderr).contains(ASSUMPTION));
-    let (json, errors) = report(dir, "check site.toml");
-    assert!(json["platform_assumed"] == true && errors.contains(ASSUMPTION));
-    let refusal = builder(dir, &["match", "site.toml", "facts.json"]);
-    assert_eq!(refusal.status.code(), Some(3));
-    assert!(text(&refusal.stderr).contains("give --iso, or set proxmox.version"));
+    for args in [
+        &["check", "site.toml"][..],
+        &["match", "site.toml", "facts.json"],
+    ] {
+        let refusal = builder(dir, args);
+        assert_eq!(refusal.status.code(), Some(3));
+        assert!(text(&refusal.stderr).contains("give --iso, or set proxmox.version"));
+    }
     let (forecast, _) = report(dir, "match --iso 9.iso site.toml facts.json");
     assert_eq!(forecast["machines"][0]["system"]["path"], "/dev/nvme0n1");
 }
