@@ -185,12 +185,10 @@ fn median_line(what: String, runs: &[measure::ProcessUsage]) -> Result<Measureme
 
 /// The name and the time of the slower of copy and hash.
 fn bottleneck(copy: &Measurement, hash: &Measurement) -> (&'static str, f64) {
-    let copy_time = copy.figure.unwrap_or_default();
-    let hash_time = hash.figure.unwrap_or_default();
-    if copy_time >= hash_time {
-        ("plain copy", copy_time)
+    if copy.figure >= hash.figure {
+        ("plain copy", copy.figure)
     } else {
-        ("SHA-256", hash_time)
+        ("SHA-256", hash.figure)
     }
 }
 
@@ -402,7 +400,7 @@ pub fn measure_on_file_system(
     };
     let throttle = file_system
         .write_limit
-        .map(|rate| WriteThrottle::new(std::slice::from_ref(&disk), rate))
+        .map(|rate| WriteThrottle::new(&disk, rate))
         .transpose()?;
 
     let bench = BuildBench::new(
@@ -427,7 +425,7 @@ pub fn measure_on_file_system(
     drop(throttle);
 
     let copy = median_line(format!("{prefix}: plain copy"), &copy)?;
-    let copy_time = copy.figure.unwrap_or_default();
+    let copy_time = copy.figure;
     if let Some(rate) = file_system.write_limit {
         // Without this check, a limit that has no effect would pass as a result for such a disk.
         let least = bytes_as_f64(image.bytes) / bytes_as_f64(rate) * 0.8;

@@ -22,13 +22,12 @@ pub fn run_program(program: &str, args: &[&str]) -> Result<String> {
 #[derive(Debug)]
 pub struct LoopDevice {
     /// Such as `loop3`.
-    pub name: String,
+    name: String,
     image: PathBuf,
 }
 
 impl LoopDevice {
-    /// A device of `bytes` bytes on the new file `image`. Its partition table can be reread, like a
-    /// disk's.
+    /// A device of `bytes` bytes on the new file `image`.
     pub fn new(image: &Path, bytes: u64) -> Result<Self> {
         let file =
             fs::File::create(image).with_context(|| format!("making {}", image.display()))?;
@@ -36,7 +35,7 @@ impl LoopDevice {
             .with_context(|| format!("sizing {}", image.display()))?;
 
         let image_path = image.to_string_lossy();
-        let device = run_program("losetup", &["--partscan", "--find", "--show", &image_path])?;
+        let device = run_program("losetup", &["--find", "--show", &image_path])?;
         let name = device.trim().trim_start_matches("/dev/").to_owned();
         Ok(Self {
             name,
@@ -65,25 +64,6 @@ impl Drop for LoopDevice {
         let _ = run_program("losetup", &["--detach", &self.path()]);
         let _ = fs::remove_file(&self.image);
     }
-}
-
-/// Syncs the block device `name`, and returns the bytes written to it since the machine started.
-pub fn bytes_written(name: &str) -> Result<u64> {
-    let device = format!("/dev/{name}");
-    fs::File::open(&device)
-        .and_then(|file| file.sync_all())
-        .with_context(|| format!("syncing {device}"))?;
-
-    let path = format!("/sys/block/{name}/stat");
-    let text = fs::read_to_string(&path).with_context(|| format!("reading {path}"))?;
-    // The seventh field counts sectors of 512 bytes, whatever the device's own are (Linux,
-    // block/stat.rst).
-    let sectors: u64 = text
-        .split_ascii_whitespace()
-        .nth(6)
-        .and_then(|field| field.parse().ok())
-        .with_context(|| format!("finding the written sectors in {path}"))?;
-    Ok(sectors * 512)
 }
 
 /// A mounted file system.

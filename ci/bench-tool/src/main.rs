@@ -1,21 +1,15 @@
 //! The command `bench` measures the product. It is not a test: the results depend on the machine.
 
 mod builds;
-mod gateway;
 mod image_generator;
 mod loops;
 mod measure;
 mod measurement;
-mod mkfs;
-mod node;
-mod parallel;
 mod programs;
 mod quick;
 mod report;
-mod scale;
 mod standin;
 mod standin_pve9;
-mod status_page;
 mod storage;
 mod throttle;
 
@@ -30,7 +24,7 @@ use measurement::Measurement;
 use programs::ProgramsUnderTest;
 use report::BenchReport;
 
-/// Measures builds, memory use, formatting, the gateway, the status page and storage
+/// Measures builds, memory use and storage
 #[derive(Debug, Parser)]
 #[command(name = "bench", version)]
 struct Cli {
@@ -78,9 +72,6 @@ enum HiddenCommand {
     /// Read an image's tree and family
     #[command(hide = true)]
     Open { iso: PathBuf },
-    /// Run the status page of a large cluster and print what it took
-    #[command(hide = true)]
-    StatusPageRound { firstboot: PathBuf, site: PathBuf },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -93,16 +84,6 @@ enum BenchPart {
     Reflink,
     /// Check, inspect and the node's memory
     Quick,
-    /// Bytes written by mkfs
-    Mkfs,
-    /// Disks formatted at once
-    Parallel,
-    /// Ten times the usual disks and logs
-    Scale,
-    /// Rendering and applying router.toml
-    Gateway,
-    /// The status page of 128 nodes and 5,000 guests
-    StatusPage,
     /// The shipped MooseFS against Debian 13's MooseFS and Ceph
     Storage,
 }
@@ -112,9 +93,6 @@ fn main() -> ExitCode {
     report_and_exit_code(match &cli.command {
         Some(HiddenCommand::Measure { command }) => measure::run_as_only_child(command),
         Some(HiddenCommand::Open { iso }) => quick::open_image(iso),
-        Some(HiddenCommand::StatusPageRound { firstboot, site }) => {
-            status_page::round::run_and_print(firstboot, site)
-        }
         None => run_benchmarks(&cli),
     })
 }
@@ -174,7 +152,6 @@ fn measure_own_programs(
     add: &mut impl FnMut(Vec<Measurement>),
 ) -> Result<()> {
     let programs = ProgramsUnderTest::new(&cli.builder, &cli.firstboot, work)?;
-    let site = cias_site::load(&programs.site)?.site;
 
     if cli.wants(BenchPart::Build) {
         let image = standin::cached_image(work)?;
@@ -202,21 +179,6 @@ fn measure_own_programs(
     if cli.wants(BenchPart::Quick) {
         let image = standin::cached_image(work)?;
         add(quick::measure_quick_commands(&programs, &image, work)?);
-    }
-    if cli.wants(BenchPart::Mkfs) {
-        add(mkfs::measure_mkfs(&site, work)?);
-    }
-    if cli.wants(BenchPart::Parallel) {
-        add(parallel::measure_parallel_formatting(&site, work));
-    }
-    if cli.wants(BenchPart::Scale) {
-        add(scale::measure_at_scale(&programs, work)?);
-    }
-    if cli.wants(BenchPart::Gateway) {
-        add(gateway::measure_gateway(&programs, work)?);
-    }
-    if cli.wants(BenchPart::StatusPage) {
-        add(status_page::measure_status_page(&programs)?);
     }
     Ok(())
 }

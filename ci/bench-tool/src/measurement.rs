@@ -13,8 +13,6 @@ pub enum Unit {
     BytesPerSecond,
     /// Operations in a second.
     PerSecond,
-    /// CPU time divided by wall time.
-    Cores,
     /// A ratio that has no baseline of its own, such as a mean of ratios.
     Factor,
 }
@@ -36,8 +34,7 @@ pub struct Measurement {
     pub part: &'static str,
     /// What was measured.
     pub what: String,
-    /// `None` if it could not be measured; `note` then says why.
-    pub figure: Option<f64>,
+    pub figure: f64,
     pub unit: Unit,
     /// The figure divided by that of the baseline.
     pub ratio: Option<f64>,
@@ -45,7 +42,7 @@ pub struct Measurement {
     #[serde(skip)]
     pub baseline: String,
     pub goal: Option<Goal>,
-    /// Whether the goal is met; `None` without a goal or a figure.
+    /// Whether the goal is met; `None` without a goal, or without the ratio that it needs.
     pub met: Option<bool>,
     /// Details, such as the range of the runs.
     pub note: String,
@@ -58,7 +55,7 @@ impl Measurement {
         Self {
             part,
             what,
-            figure: Some(figure),
+            figure,
             unit,
             ratio: None,
             baseline: String::new(),
@@ -68,26 +65,12 @@ impl Measurement {
         }
     }
 
-    /// Something that can't be measured here.
-    pub fn missing(
-        part: &'static str,
-        what: impl Into<String>,
-        unit: Unit,
-        reason: String,
-    ) -> Self {
-        Self {
-            figure: None,
-            note: reason,
-            ..Self::new(part, what, 0.0, unit)
-        }
-    }
-
     /// Compares the figure with `base`, which has the same unit and is named `baseline`.
     #[must_use]
     pub fn relative_to(mut self, baseline: &str, base: f64) -> Self {
         baseline.clone_into(&mut self.baseline);
         if base > 0.0 {
-            self.ratio = self.figure.map(|figure| figure / base);
+            self.ratio = Some(self.figure / base);
         }
         self.with_verdict()
     }
@@ -108,7 +91,7 @@ impl Measurement {
         self.met = match self.goal {
             Some(Goal::Ratio(most)) => self.ratio.map(|ratio| ratio <= most),
             Some(Goal::SpeedAtLeast(least)) => self.ratio.map(|ratio| ratio >= least),
-            Some(Goal::Below(limit)) => self.figure.map(|figure| figure < limit),
+            Some(Goal::Below(limit)) => Some(self.figure < limit),
             None => None,
         };
         self
@@ -116,10 +99,7 @@ impl Measurement {
 
     /// The figure and the ratio, formatted for people.
     pub fn cells(&self) -> [String; 2] {
-        let figure = self.figure.map_or_else(
-            || "not measured".into(),
-            |figure| format_figure(figure, self.unit),
-        );
+        let figure = format_figure(self.figure, self.unit);
         let ratio = self.ratio.map_or_else(String::new, |ratio| {
             format!("{ratio:.3} × {}", self.baseline)
         });
@@ -147,7 +127,6 @@ pub fn format_figure(figure: f64, unit: Unit) -> String {
         Unit::BytesPerSecond => format!("{}/s", format_figure(figure, Unit::Bytes)),
         Unit::PerSecond => format!("{figure:.0}/s"),
         Unit::Factor => format!("{figure:.2}"),
-        Unit::Cores => format!("{:.2} %", figure * 100.0),
     }
 }
 
@@ -194,12 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_figure_a_goal_stays_open_and_without_a_goal_there_is_no_verdict() {
-        let missing = Measurement::missing("p", "w", Unit::Bytes, "no root".into())
-            .with_goal(Goal::Below(1.0));
-        assert_eq!(missing.cells(), ["not measured", ""]);
-        assert_eq!(missing.met, None);
-
+    fn without_a_goal_there_is_no_verdict() {
         let without_goal = Measurement::new("p", "w", 2.0, Unit::Seconds);
         assert_eq!(without_goal.cells(), ["2.00 s", ""]);
         assert_eq!(without_goal.met, None);
@@ -236,7 +210,6 @@ mod tests {
             (512.0, Unit::Bytes, "0.5 KiB"),
             (3.0 * 1024.0 * 1024.0, Unit::Bytes, "3.0 MiB"),
             (4.0 * 1024.0 * 1024.0 * 1024.0, Unit::Bytes, "4.00 GiB"),
-            (0.0025, Unit::Cores, "0.25 %"),
         ];
         for (figure, unit, wanted) in table {
             assert_eq!(format_figure(figure, unit), wanted);

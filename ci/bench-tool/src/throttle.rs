@@ -1,4 +1,4 @@
-//! Limits the write speed of block devices with the kernel's I/O controller.
+//! Limits the write speed of a block device with the kernel's I/O controller.
 //!
 //! In cgroup v1, limits at the root apply to all writers, including the kernel's own threads.
 //! Version 2 charges cached writes to the cgroup that made them, so this process moves into a
@@ -12,12 +12,12 @@ use cias_host::outcome::ErrorClass;
 
 use crate::loops::LoopDevice;
 
-/// Write limits, which are lifted on drop.
+/// A write limit, which is lifted on drop.
 #[derive(Debug)]
 pub struct WriteThrottle {
     control_file: PathBuf,
-    /// The lines to write to `file` to lift the limits.
-    reset_lines: Vec<String>,
+    /// The line to write to `control_file` to lift the limit.
+    reset_line: Option<String>,
     /// Version 2: our own cgroup and the one that this process came from.
     cgroups: Option<(PathBuf, PathBuf)>,
 }
@@ -32,8 +32,8 @@ enum IoController {
 }
 
 impl WriteThrottle {
-    /// Limits each of `disks` to `rate` bytes per second.
-    pub fn new(disks: &[LoopDevice], rate: u64) -> Result<Self> {
+    /// Limits `disk` to `rate` bytes per second.
+    pub fn new(disk: &LoopDevice, rate: u64) -> Result<Self> {
         let mounts = fs::read_to_string("/proc/mounts").context("reading /proc/mounts")?;
         let missing_controller = || {
             ErrorClass::MissingTool.error(
@@ -42,17 +42,14 @@ impl WriteThrottle {
             )
         };
 
-        let numbers = disks
-            .iter()
-            .map(LoopDevice::device_number)
-            .collect::<Result<Vec<_>>>()?;
+        let number = disk.device_number()?;
         let controller = find_controller(&mounts, |mount_point| {
             fs::read_to_string(mount_point.join("cgroup.controllers")).unwrap_or_default()
         });
         let mut throttle = match controller.ok_or_else(missing_controller)? {
             IoController::Blkio(mount_point) => Self {
                 control_file: mount_point.join("blkio.throttle.write_bps_device"),
-                reset_lines: Vec::new(),
+                reset_line: None,
                 cgroups: None,
             },
             IoController::Unified(mount_point) => Self::enter_own_cgroup(&mount_point)?,
@@ -61,18 +58,16 @@ impl WriteThrottle {
             return Err(missing_controller());
         }
 
-        for number in numbers {
-            let (set, reset) = match throttle.cgroups {
-                None => (format!("{number} {rate}"), format!("{number} 0")),
-                Some(_) => (
-                    format!("{number} wbps={rate}"),
-                    format!("{number} wbps=max"),
-                ),
-            };
-            // Recorded before the limit is set, so that every limit is lifted in the end.
-            throttle.reset_lines.push(reset);
-            write_control_file(&throttle.control_file, &set)?;
-        }
+        let (set, reset) = match throttle.cgroups {
+            None => (format!("{number} {rate}"), format!("{number} 0")),
+            Some(_) => (
+                format!("{number} wbps={rate}"),
+                format!("{number} wbps=max"),
+            ),
+        };
+        // Recorded before the limit is set, so that the limit is lifted in the end.
+        throttle.reset_line = Some(reset);
+        write_control_file(&throttle.control_file, &set)?;
         Ok(throttle)
     }
 
@@ -90,7 +85,7 @@ impl WriteThrottle {
         fs::create_dir(&cgroup).with_context(|| format!("making {}", cgroup.display()))?;
         let throttle = Self {
             control_file: cgroup.join("io.max"),
-            reset_lines: Vec::new(),
+            reset_line: None,
             cgroups: Some((cgroup.clone(), mount_point.join(own))),
         };
         write_control_file(
@@ -103,8 +98,8 @@ impl WriteThrottle {
 
 impl Drop for WriteThrottle {
     fn drop(&mut self) {
-        // Errors are ignored: the limits end with their devices at the latest.
-        for line in &self.reset_lines {
+        // Errors are ignored: the limit ends with its device at the latest.
+        if let Some(line) = &self.reset_line {
             let _ = write_control_file(&self.control_file, line);
         }
         if let Some((cgroup, previous)) = &self.cgroups {
