@@ -366,11 +366,11 @@ fn elector_killed(round: &mut SoakRound) -> Result<()> {
         "iptables -F",
     ] {
         round.nodes[0].run(line)?;
-        round.wait_until("the rules", |round| {
-            round.nodes[0]
-                .run("[ $(iptables -S | grep -cE -- '-j cias-(in|out)$') = 2 ]")
-                .is_ok()
-        })?;
+        round.wait_for_command(
+            "the rules",
+            0,
+            "[ $(iptables -S | grep -cE -- '-j cias-(in|out)$') = 2 ]",
+        )?;
         round.wait_for_writers()?;
     }
     Ok(())
@@ -380,16 +380,11 @@ fn keepalived_killed(round: &mut SoakRound) -> Result<()> {
     round.nodes[0].run("kill -KILL $(cat /run/keepalived.pid /run/vrrp.pid)")?;
     round.wait_until("the address to go", |round| round.master() != Some(0))?;
     round.wait_until_healthy(3)?;
-    round.wait_until("keepalived", |round| {
-        round.nodes[0].run("kill -0 $(cat /run/vrrp.pid)").is_ok()
-    })
+    round.wait_for_command("keepalived", 0, "kill -0 $(cat /run/vrrp.pid)")
 }
 
 fn server_killed(round: &mut SoakRound) -> Result<()> {
-    round.inject_lossy_fault(|round| {
-        round.nodes[0].run(&format!("kill -KILL {}", moosefs_pid("mfsmaster")))?;
-        Ok(())
-    })?;
+    round.run_lossy_command(0, &format!("kill -KILL {}", moosefs_pid("mfsmaster")))?;
     round.wait_until("a new term", |round| {
         round.term().is_ok_and(|term| term > round.first_term)
     })?;
@@ -446,11 +441,7 @@ fn freshest_elsewhere(round: &mut SoakRound) -> Result<()> {
 
 fn other_node_dead(round: &mut SoakRound) -> Result<()> {
     round.power_off(2)?;
-    round.wait_until("a warning", |round| {
-        round.nodes[0]
-            .run("cias status | grep 'no node takes over'")
-            .is_ok()
-    })?;
+    round.wait_for_command("a warning", 0, "cias status | grep 'no node takes over'")?;
     round.wait_for_writers()?;
     round.boot(2)
 }
@@ -515,11 +506,11 @@ fn last_node(round: &mut SoakRound) -> Result<()> {
         "it goes on alone beside a Master"
     );
     round.inject_lossy_fault(|round| round.power_off(0))?;
-    round.wait_until("a node that has given up", |round| {
-        round.nodes[1]
-            .run("cias status | grep 'no majority is heard' && ! cias check-master")
-            .is_ok()
-    })?;
+    round.wait_for_command(
+        "a node that has given up",
+        1,
+        "cias status | grep 'no majority is heard' && ! cias check-master",
+    )?;
     ensure!(
         promote_alone(round, "yes")? == 5 && round.master().is_none(),
         "it goes on without the cluster's name"

@@ -181,11 +181,11 @@ pub(crate) fn isolated(round: &mut SoakRound) -> Result<()> {
     wait_for_reset(round, 0)?;
     round.boot(0)?;
 
-    round.wait_until("an empty journal", |round| {
-        round.nodes[new_master]
-            .run("cd /etc/pve/priv/cias && ! find moves taken -type f | grep .")
-            .is_ok()
-    })?;
+    round.wait_for_command(
+        "an empty journal",
+        new_master,
+        "cd /etc/pve/priv/cias && ! find moves taken -type f | grep .",
+    )?;
     round.wait_for_mail(0, "guest 102 of pve-rack-a-0-1 was started again")?;
     round.wait_until_healthy(3)?;
     wait_for_guest_writes(round, 0, 102)?;
@@ -209,11 +209,7 @@ pub(crate) fn elector_hangs(round: &mut SoakRound) -> Result<()> {
     );
 
     round.nodes[2].run("rm /etc/no-guard")?;
-    round.wait_until("the watchdog", |round| {
-        round.nodes[2]
-            .run("cias status | grep 'watchdog armed'")
-            .is_ok()
-    })?;
+    round.wait_for_command("the watchdog", 2, "cias status | grep 'watchdog armed'")?;
     wait_for_guest_writes(round, 2, 101)?;
 
     let begin = Instant::now();

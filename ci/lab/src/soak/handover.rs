@@ -26,10 +26,7 @@ fn assert_role_stays(round: &SoakRound, seconds: u64) -> Result<()> {
 
 /// The metadata server hangs on a healthy node.
 pub(crate) fn server_hangs(round: &mut SoakRound) -> Result<()> {
-    round.inject_lossy_fault(|round| {
-        round.nodes[0].run(&format!("kill -STOP {}", moosefs_pid("mfsmaster")))?;
-        Ok(())
-    })?;
+    round.run_lossy_command(0, &format!("kill -STOP {}", moosefs_pid("mfsmaster")))?;
     assert_role_stays(round, 50)?;
     let new_master = round.wait_for_successor(0)?;
     round.wait_for_mail(new_master, "pve-rack-a-0-1: its metadata server has hung")?;
@@ -70,10 +67,7 @@ pub(crate) fn disk_full(round: &mut SoakRound) -> Result<()> {
     round.nodes[1].run("cias switch --force")?;
     round.wait_until_healthy(3)?;
 
-    round.inject_lossy_fault(|round| {
-        round.nodes[1].run("! cat /dev/zero >/var/lib/mfs/ballast")?;
-        Ok(())
-    })?;
+    round.run_lossy_command(1, "! cat /dev/zero >/var/lib/mfs/ballast")?;
     let second = round.wait_for_successor(1)?;
     round.wait_for_mail(second, "pve-rack-a-1-1: its system disk is full")?;
     round.nodes[second].run("cias release")?;
@@ -133,9 +127,7 @@ pub(crate) fn master_away(round: &mut SoakRound) -> Result<()> {
 
     round.boot(0)?;
     round.boot(2)?;
-    round.wait_until("the end of the write", |round| {
-        round.nodes[1].run("[ -s /run/result ]").is_ok()
-    })?;
+    round.wait_for_command("the end of the write", 1, "[ -s /run/result ]")?;
     let found = round.nodes[1].run("cat /run/result /mnt/mfs/disk")?;
     ensure!(
         found == "0\nafter.\n",

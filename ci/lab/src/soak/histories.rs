@@ -26,9 +26,7 @@ pub(crate) fn rival_history(round: &mut SoakRound) -> Result<()> {
     round.nodes[0].run(&format!(
         "iptables -t raw -I PREROUTING -s {METADATA_CLIENT_ADDRESS} -p tcp --dport 9421 -j DROP"
     ))?;
-    round.wait_until("a node that has given up", |round| {
-        round.nodes[1].run("! cias check-master").is_ok()
-    })?;
+    round.wait_for_command("a node that has given up", 1, "! cias check-master")?;
 
     round.nodes[1].run("echo DLLL-CIAS | cias promote --alone")?;
     round.nodes[1].run(&write("winner"))?;
@@ -62,11 +60,11 @@ pub(crate) fn rival_history(round: &mut SoakRound) -> Result<()> {
     round.nodes[0]
         .run("grep -r -l losers /data/disk1/rival-* && ls /var/lib/mfs/rival-*/metadata.mfs*")?;
     round.nodes[0].run("! grep -r -l losers /data/disk1/??")?;
-    round.wait_until("the chunkserver", |round| {
-        round.nodes[0]
-            .run("ss -Htn state established '( dport = :9420 )' | grep .")
-            .is_ok()
-    })?;
+    round.wait_for_command(
+        "the chunkserver",
+        0,
+        "ss -Htn state established '( dport = :9420 )' | grep .",
+    )?;
     round.wait_until_healthy(2)?;
     round.nodes[0].run("grep winner /mnt/mfs/disk")?;
     Ok(())
@@ -99,9 +97,7 @@ pub(crate) fn final_metadata(round: &mut SoakRound) -> Result<()> {
     round.nodes[0].run("mkdir /mnt/mfs/last-change && cias end-services && sync")?;
     round.power_off(0)?;
     for index in 1..3 {
-        round.wait_until("the end of the services", |round| {
-            round.nodes[index].run("[ -e /run/ended ]").is_ok()
-        })?;
+        round.wait_for_command("the end of the services", index, "[ -e /run/ended ]")?;
         round.power_off(index)?;
     }
 

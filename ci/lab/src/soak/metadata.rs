@@ -55,18 +55,18 @@ pub(crate) fn write_unfinished(round: &mut SoakRound) -> Result<()> {
             "[ $(grep -c '|WRITE({},' /var/lib/mfs/changelog_ml.0.mfs) -ge 2 ]",
             inode.trim()
         );
-        round.wait_until("the write's beginning", |round| {
-            round.nodes[1].run(&is_logged).is_ok()
-        })?;
+        round.wait_for_command("the write's beginning", 1, &is_logged)?;
         round.power_off(0)?;
         signal_chunkservers(round, "CONT")
     })?;
 
     round.wait_for_successor(0)?;
     round.nodes[1].run(&format!("({WRITE} && : >/run/written) >/dev/null 2>&1 &"))?;
-    round.wait_until("a write to the chunk that was locked", |round| {
-        round.nodes[1].run("[ -e /run/written ]").is_ok()
-    })
+    round.wait_for_command(
+        "a write to the chunk that was locked",
+        1,
+        "[ -e /run/written ]",
+    )
 }
 
 /// The role is moved by hand while the Master waits for one of the two chunkservers of new chunks.
@@ -114,9 +114,7 @@ pub(crate) fn file_unlogged(round: &mut SoakRound) -> Result<()> {
     round.wait_for_writers()?;
 
     round.nodes[1].run(": >/run/go")?;
-    round.wait_until("the late writes", |round| {
-        round.nodes[1].run("[ -e /run/written ]").is_ok()
-    })
+    round.wait_for_command("the late writes", 1, "[ -e /run/written ]")
 }
 
 /// The only surviving chunkserver with the most recently written chunks connects late.
@@ -139,11 +137,11 @@ pub(crate) fn chunkserver_late(round: &mut SoakRound) -> Result<()> {
     round.let_time_pass(Duration::from_secs(25))?;
     round.nodes[2].run(&format!("iptables -D {REJECT_RULE}"))?;
     round.wait_for_successor(0)?;
-    round.wait_until("the chunkserver", |round| {
-        round.nodes[2]
-            .run("ss -Htn state established '( dport = :9420 )' | grep .")
-            .is_ok()
-    })?;
+    round.wait_for_command(
+        "the chunkserver",
+        2,
+        "ss -Htn state established '( dport = :9420 )' | grep .",
+    )?;
 
     // The former Master brings those single copies back.
     round.boot(0)?;
@@ -202,10 +200,7 @@ pub(crate) fn takeover_cut(round: &mut SoakRound) -> Result<()> {
         })?;
 
         let new_pid = round.nodes[0].run(&format!("echo {FAILOVER_MANAGER_PID}"))?;
-        round.inject_lossy_fault(|round| {
-            round.nodes[0].run(&format!("kill -KILL {}", moosefs_pid("mfsmaster")))?;
-            Ok(())
-        })?;
+        round.run_lossy_command(0, &format!("kill -KILL {}", moosefs_pid("mfsmaster")))?;
         round.wait_until("a new term", |round| {
             round.nodes[0].run("telinit q").is_ok()
                 && round.term().is_ok_and(|current| current > term)

@@ -89,6 +89,11 @@ impl<'n> SoakRound<'n> {
         bail!(timeout)
     }
 
+    /// Waits until a `line` succeeds on a node.
+    pub(crate) fn wait_for_command(&self, what: &str, index: usize, line: &str) -> Result<()> {
+        self.wait_until(what, |round| round.nodes[index].run(line).is_ok())
+    }
+
     /// Waits until `check` passes. After the timeout its error is returned.
     fn wait_for_check(&self, what: &str, check: impl Fn() -> Result<()>) -> Result<()> {
         self.wait_until(what, |_| check().is_ok())
@@ -175,6 +180,11 @@ impl<'n> SoakRound<'n> {
         fault(self)?;
         self.workload.record_lossy_fault(begin);
         Ok(())
+    }
+
+    /// The same for a fault that a `line` causes on a node.
+    pub(crate) fn run_lossy_command(&mut self, index: usize, line: &str) -> Result<()> {
+        self.inject_lossy_fault(|round| round.nodes[index].run(line).map(drop))
     }
 
     /// Leaves the pauses so far out of the figures.

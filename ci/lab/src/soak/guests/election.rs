@@ -21,9 +21,7 @@ fn view(round: &SoakRound, index: usize) -> Result<ElectorView> {
 /// Waits until `cias status` on a node has this text.
 fn wait_for_status(round: &SoakRound, index: usize, text: &str) -> Result<()> {
     let line = format!("cias status | grep '{text}'");
-    round.wait_until(&format!("the status {text:?}"), |round| {
-        round.nodes[index].run(&line).is_ok()
-    })
+    round.wait_for_command(&format!("the status {text:?}"), index, &line)
 }
 
 /// Lets so many seconds pass, and fails as soon as a node's view shows `what`.
