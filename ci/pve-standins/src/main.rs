@@ -38,6 +38,7 @@ mod db;
 mod etc_pve;
 mod failure;
 mod fs;
+mod getopt;
 mod group;
 mod guests;
 mod host;

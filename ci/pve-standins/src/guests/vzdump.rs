@@ -22,33 +22,14 @@ use crate::failure::{die, exit_code};
 use crate::host::Host;
 use crate::vma::extents;
 use crate::vma::header::{self, GUEST_CONFIG_NAME, VmaDevice};
-use crate::{clock, pvesm};
+use crate::{clock, getopt, pvesm};
 
 /// One vzdump at a time on a node.
 const LOCK_FILE: &str = "/var/run/vzdump.lock";
 
 /// All options of 3.2; `mailnotification` came later.
-const KNOWN_OPTIONS: [&str; 19] = [
-    "all",
-    "bwlimit",
-    "compress",
-    "dumpdir",
-    "exclude",
-    "exclude-path",
-    "ionice",
-    "lockwait",
-    "mailto",
-    "maxfiles",
-    "mode",
-    "node",
-    "quiet",
-    "remove",
-    "script",
-    "stdexcludes",
-    "stopwait",
-    "storage",
-    "tmpdir",
-];
+const KNOWN_OPTIONS: &str = "all? bwlimit compress dumpdir exclude exclude-path ionice lockwait \
+    mailto maxfiles mode node quiet? remove? script stdexcludes? stopwait storage tmpdir";
 
 /// The backup of all guests of one command line.
 struct BackupJob<'a> {
@@ -158,23 +139,10 @@ pub fn run(args: &Args) -> Result<u8> {
 
 /// Splits the arguments into VMIDs and options with their values.
 fn parse_args(args: &[String]) -> Result<(Vec<String>, BTreeMap<String, String>)> {
-    let mut ids = Vec::new();
-    let mut options = BTreeMap::new();
-    let mut args = args.iter().peekable();
-    while let Some(arg) = args.next() {
-        let Some(name) = arg.strip_prefix("--").or_else(|| arg.strip_prefix('-')) else {
-            ids.extend(arg.split(',').map(str::to_owned));
-            continue;
-        };
-        if !KNOWN_OPTIONS.contains(&name) {
-            bail!("Unknown option: {name}\n400 unable to parse option");
-        }
-        let value = args
-            .next_if(|next| !next.starts_with('-'))
-            .map_or("1", String::as_str);
-        options.insert(name.to_owned(), value.to_owned());
-    }
-    Ok((ids, options))
+    let line = getopt::parse(KNOWN_OPTIONS, args)?;
+    let ids = line.operands.iter().flat_map(|list| list.split(','));
+    let ids = ids.map(str::to_owned).collect();
+    Ok((ids, BTreeMap::from_iter(line.options)))
 }
 
 /// Whether the guest belongs to another node. An unknown guest counts as local.

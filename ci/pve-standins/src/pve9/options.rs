@@ -1,9 +1,10 @@
-//! A stand-in for the parser of command lines that Proxmox's programs share. The messages are those
-//! of transcripts 01 and 03.
+//! The command lines of Proxmox VE 9's programs. The messages are those of transcripts 01 and 03.
 
 use std::collections::BTreeMap;
 
 use anyhow::{Result, anyhow, bail};
+
+use crate::getopt::{self, CommandLine};
 
 /// A parsed command line.
 #[derive(Debug)]
@@ -15,49 +16,20 @@ pub struct Options {
 
 impl Options {
     /// Parses `args`. The `<words>` of `usage` name the operands; `{<vmid>}` takes any number of
-    /// them. `known` lists the options: `name?` is a boolean, and `name#` stands for `name0`,
-    /// `name1` and so on.
+    /// them. `known` lists the options as for [`getopt::parse`].
     pub fn parse(usage: &'static str, known: &str, args: &[String]) -> Result<Self> {
         let operand_names: Vec<&str> = usage
             .split(' ')
             .filter_map(|word| word.strip_prefix('<')?.strip_suffix('>'))
             .collect();
-        let is_known = |name: &str| known.split_whitespace().any(|word| word == name);
+        // An operand's name is an option too.
+        let known = format!("{known} {}", operand_names.join(" "));
+        let CommandLine {
+            mut operands,
+            options,
+        } = getopt::parse(&known, args).map_err(|error| anyhow!("{error}\n{usage}"))?;
 
-        let mut values = BTreeMap::new();
-        let mut operands = Vec::new();
-        let mut args = args.iter().peekable();
-        while let Some(arg) = args.next() {
-            let option = arg.strip_prefix("--").or_else(|| arg.strip_prefix('-'));
-            let Some(option) = option.filter(|option| !option.is_empty()) else {
-                operands.push(arg.clone());
-                continue;
-            };
-            let (name, inline) = option
-                .split_once('=')
-                .map_or((option, None), |(name, value)| (name, Some(value)));
-            let stem = name.trim_end_matches(|c: char| c.is_ascii_digit());
-
-            let value = if is_known(&format!("{name}?")) {
-                let next = || args.next_if(|next| !next.starts_with('-')).map(|v| &**v);
-                parse_boolean(inline.or_else(next).unwrap_or("1"))
-                    .ok_or_else(|| anyhow!("400 unable to parse boolean option\n{usage}"))?
-            } else if is_known(name)
-                || operand_names.contains(&name)
-                || (stem != name && is_known(&format!("{stem}#")))
-            {
-                let value = inline.or_else(|| args.next().map(|value| &**value));
-                value.ok_or_else(|| {
-                    anyhow!(
-                        "Option {name} requires an argument\n400 unable to parse option\n{usage}"
-                    )
-                })?
-            } else {
-                bail!("Unknown option: {name}\n400 unable to parse option\n{usage}");
-            };
-            values.insert(name.to_owned(), value.to_owned());
-        }
-
+        let mut values = BTreeMap::from_iter(options);
         if usage.contains("{<vmid>}") && !operands.is_empty() {
             values.insert("vmid".to_owned(), std::mem::take(&mut operands).join(","));
         }
@@ -132,14 +104,6 @@ impl Options {
     }
 }
 
-fn parse_boolean(text: &str) -> Option<&'static str> {
-    match text.to_lowercase().as_str() {
-        "" | "1" | "true" | "yes" | "on" => Some("1"),
-        "0" | "false" | "no" | "off" => Some("0"),
-        _ => None,
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -147,13 +111,6 @@ mod tests {
     fn parse(line: &str) -> Result<Options> {
         let args: Vec<String> = line.split(' ').map(str::to_owned).collect();
         Options::parse("qm set <vmid> [OPTIONS]", "name onboot? net#", &args)
-    }
-
-    #[test]
-    fn options_have_one_dash_or_two() {
-        let options = parse("--name=a 100 -net12 -b -onboot").unwrap();
-        let found = ["vmid", "name", "net12", "onboot"].map(|name| options.text(name));
-        assert_eq!(found, ["100", "a", "-b", "1"]);
     }
 
     #[test]

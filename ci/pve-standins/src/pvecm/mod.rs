@@ -10,12 +10,13 @@ use std::path::Path;
 
 use anyhow::{Context, Result, bail};
 pub use certs::replace_with_symlink;
-use options::PvecmArgs;
+use options::{COMMANDS, PvecmArgs};
 
 use crate::args::Args;
 use crate::clusterconf::{AUTHKEY_PATH, ClusterConf};
 use crate::db::store;
 use crate::etc_pve;
+use crate::getopt;
 use crate::host::Host;
 
 /// cluster.conf in the cluster file system.
@@ -34,9 +35,10 @@ pub fn run(mut args: Args) -> Result<u8> {
     }
 
     let command = args.take_first().unwrap_or_default();
-    let Some(spec) = options::find_command(&command).filter(|spec| spec.name != "help") else {
+    let Some(spec) = getopt::find_command(COMMANDS, &command).filter(|spec| spec.name != "help")
+    else {
         let is_help = "help".starts_with(&command) && !command.is_empty();
-        let lines: Vec<String> = options::COMMANDS.iter().map(options::usage).collect();
+        let lines: Vec<String> = COMMANDS.iter().map(options::usage).collect();
         let text = format!(
             "USAGE: pvecm <COMMAND> [ARGS] [OPTIONS]\n       {}",
             lines.join("\n       ")

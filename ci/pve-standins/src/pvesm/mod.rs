@@ -16,6 +16,7 @@ use config::{Storage, StorageConfig};
 use crate::args::Args;
 use crate::etc_pve;
 use crate::failure::die;
+use crate::getopt;
 use crate::host::Host;
 use crate::platform::Platform;
 use crate::pve9;
@@ -32,7 +33,7 @@ pub fn run(mut args: Args) -> Result<u8> {
         println!("{}", options::help());
         return Ok(0);
     }
-    let Some(spec) = options::find_command(&command) else {
+    let Some(spec) = getopt::find_command(options::COMMANDS, &command) else {
         bail!("ERROR: unknown command '{command}'\n{}", options::help());
     };
     let (id, values) = options::parse_args(spec, &args.remaining)?;

@@ -1,108 +1,51 @@
-//! The stand-in's parser of pvesm's arguments (after `get_options` in PVE/JSONSchema.pm of March 2014;
-//! docs/dev/facts.md 16 and 19).
+//! The commands and options of the stand-in's pvesm (docs/dev/facts.md 19).
 
 use std::collections::BTreeMap;
 
 use anyhow::{Result, bail};
 
-use super::schema::{
-    self, ADD_OPTIONS, BOOLEAN_PROPERTIES, COMMON_OPTIONS, LIST_PROPERTIES, SET_OPTIONS,
-};
+use super::schema::{self, LIST_PROPERTIES};
 use crate::failure::die;
+use crate::getopt::{self, CommandSpec, command};
 
-/// The arguments that a command accepts.
-pub struct CommandSpec {
-    pub name: &'static str,
-    /// Whether the command takes a storage's id.
-    pub has_id: bool,
-    pub options: &'static [&'static str],
-}
+const ADD_OPTIONS: &str =
+    "type path server export options nodes content disable? maxfiles format shared?";
+
+/// Whatever can be changed in any of Proxmox's types, as `server` can in glusterfs.
+const SET_OPTIONS: &str = "server options nodes content disable? maxfiles format shared?";
 
 /// The commands that the stand-in has.
-const COMMANDS: [CommandSpec; 4] = [
-    CommandSpec {
-        name: "add",
-        has_id: true,
-        options: &ADD_OPTIONS,
-    },
-    CommandSpec {
-        name: "set",
-        has_id: true,
-        options: &SET_OPTIONS,
-    },
-    CommandSpec {
-        name: "remove",
-        has_id: true,
-        options: &[],
-    },
-    CommandSpec {
-        name: "status",
-        has_id: false,
-        options: &["storage", "content", "enabled", "target"],
-    },
+pub const COMMANDS: &[CommandSpec] = &[
+    command("add", &["storage"], ADD_OPTIONS),
+    command("set", &["storage"], SET_OPTIONS),
+    command("remove", &["storage"], ""),
+    command("status", &[], "storage content enabled target"),
 ];
 
 /// The storage's id, and the options.
 pub type PvesmArgs = (String, BTreeMap<String, String>);
 
-/// Finds a command by an unambiguous prefix of its name.
-pub fn find_command(arg: &str) -> Option<&'static CommandSpec> {
-    let mut matches = COMMANDS
-        .iter()
-        .filter(|command| !arg.is_empty() && command.name.starts_with(arg));
-    let first = matches.next()?;
-    let is_ambiguous = matches.next().is_some();
-    if is_ambiguous { None } else { Some(first) }
-}
-
 pub fn parse_args(command: &CommandSpec, args: &[String]) -> Result<PvesmArgs> {
-    let mut positional = Vec::new();
-    let mut values = BTreeMap::<String, String>::new();
-    let mut args = args.iter().peekable();
-    while let Some(arg) = args.next() {
-        let option = arg.strip_prefix("--").or_else(|| arg.strip_prefix('-'));
-        let Some(option) = option.filter(|option| !option.is_empty()) else {
-            positional.push(arg.clone());
-            continue;
-        };
-        let (name, inline) = option
-            .split_once('=')
-            .map_or((option, None), |(n, v)| (n, Some(v.to_owned())));
-        let is_known = command.options.contains(&name)
-            || (!command.options.is_empty() && command.has_id && COMMON_OPTIONS.contains(&name));
-        if !is_known {
-            bail!("Unknown option: {name}\n400 unable to parse option");
-        }
-
-        // A boolean may go without a value, but takes the next argument if there is one.
-        let value = inline.or_else(|| args.next_if(|next| !next.starts_with('-')).cloned());
-        let value = match value {
-            Some(value) if BOOLEAN_PROPERTIES.contains(&name) => parse_boolean(&value)?.to_owned(),
-            None if BOOLEAN_PROPERTIES.contains(&name) => "1".to_owned(),
-            Some(value) => value,
-            None => bail!("Option {name} requires an argument\n400 unable to parse option"),
-        };
-        values
-            .entry(name.to_owned())
-            .and_modify(|old| {
-                *old = if LIST_PROPERTIES.contains(&name) {
-                    format!("{old},{value}")
-                } else {
-                    value.clone()
-                }
-            })
-            .or_insert(value);
-    }
-
-    if positional.len() != usize::from(command.has_id) {
+    let mut line = getopt::parse(command.options, args)?;
+    if line.operands.len() != command.operands.len() {
         bail!("400 wrong number of arguments\n{}", usage(command));
     }
-    let id = positional.pop().unwrap_or_default();
+    let id = line.operands.pop();
+
+    let mut values = BTreeMap::new();
+    for (name, mut value) in line.options {
+        if LIST_PROPERTIES.contains(&name.as_str())
+            && let Some(earlier) = values.get(&name)
+        {
+            value = format!("{earlier},{value}");
+        }
+        values.insert(name, value);
+    }
 
     let mut errors: Vec<String> = values
         .iter()
         .map(|(name, value)| (name.as_str(), value.as_str()))
-        .chain(command.has_id.then_some(("storage", id.as_str())))
+        .chain(id.as_deref().map(|id| ("storage", id)))
         .filter_map(|(name, value)| {
             Some(format!(
                 "{name}: {}",
@@ -121,20 +64,16 @@ pub fn parse_args(command: &CommandSpec, args: &[String]) -> Result<PvesmArgs> {
         );
         return Err(die(2, message));
     }
-    Ok((id, values))
-}
-
-fn parse_boolean(text: &str) -> Result<&'static str> {
-    match text.to_lowercase().as_str() {
-        "" | "1" | "true" | "yes" | "on" => Ok("1"),
-        "0" | "false" | "no" | "off" => Ok("0"),
-        _ => bail!("400 unable to parse boolean option"),
-    }
+    Ok((id.unwrap_or_default(), values))
 }
 
 /// One command's line of the usage.
 fn usage(command: &CommandSpec) -> String {
-    let id = if command.has_id { " <storage>" } else { "" };
+    let id = if command.operands.is_empty() {
+        ""
+    } else {
+        " <storage>"
+    };
     let kind = if command.name == "add" {
         " -type <string>"
     } else {
@@ -163,7 +102,8 @@ mod tests {
 
     fn parse(line: &str) -> Result<PvesmArgs> {
         let words: Vec<String> = line.split(' ').map(str::to_owned).collect();
-        parse_args(find_command(&words[0]).unwrap(), &words[1..])
+        let command = getopt::find_command(COMMANDS, &words[0]).unwrap();
+        parse_args(command, &words[1..])
     }
 
     #[test]
@@ -230,17 +170,8 @@ mod tests {
     }
 
     #[test]
-    fn a_command_may_be_abbreviated_when_unique() {
-        for (word, wanted) in [
-            ("add", Some("add")),
-            ("r", Some("remove")),
-            ("s", None),
-            ("st", Some("status")),
-            ("", None),
-        ] {
-            assert_eq!(find_command(word).map(|form| form.name), wanted, "{word}");
-        }
+    fn a_boolean_needs_no_value() {
         assert_eq!(parse("set x1 -shared").unwrap().1["shared"], "1");
-        assert_eq!(parse("set x1 -disable 0").unwrap().1["disable"], "0");
+        assert_eq!(parse("set x1 -disable").unwrap().1["disable"], "1");
     }
 }

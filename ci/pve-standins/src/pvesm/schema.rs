@@ -45,21 +45,6 @@ const UNSUPPORTED_TYPES: [&str; 7] = [
     "zfs",
 ];
 
-/// The options of `add`.
-pub const ADD_OPTIONS: [&str; 10] = [
-    "type", "path", "server", "export", "options", "nodes", "content", "disable", "maxfiles",
-    "format",
-];
-
-/// The options of `set`: whatever can be changed in any of Proxmox's types, as `server` can in
-/// glusterfs.
-pub const SET_OPTIONS: [&str; 7] = [
-    "server", "options", "nodes", "content", "disable", "maxfiles", "format",
-];
-
-/// The options of both `add` and `set`.
-pub const COMMON_OPTIONS: [&str; 1] = ["shared"];
-
 /// Properties that are on or off.
 pub const BOOLEAN_PROPERTIES: [&str; 2] = ["disable", "shared"];
 

@@ -313,7 +313,7 @@ fn pvecm_refuses_before_it_changes_anything() {
     for (args, text) in [
         (
             &["add", "-force", "10.0.0.1"][..],
-            "unable to parse boolean option",
+            "400 unable to parse boolean option",
         ),
         (
             &["expected", "1"],
