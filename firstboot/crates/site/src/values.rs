@@ -21,7 +21,7 @@ pub(crate) use names::expand_name_pattern;
 pub use names::{host_label, name_pattern, node_name};
 pub(crate) use network::PREFIX_LENGTHS;
 pub use network::{InterfaceAddress, Network, address, client_network, interface, network};
-pub use schedule::{is_cron_schedule, schedule};
+pub use schedule::{ScheduleFields, is_cron_schedule, schedule};
 use serde::{Serialize, Serializer};
 pub(crate) use ups::ups_name;
 
