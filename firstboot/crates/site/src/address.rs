@@ -113,18 +113,12 @@ impl Site {
         let first = matches.next();
 
         if let (Some(a), Some(b)) = (first, matches.next()) {
-            let name = |machine: &MachineEntry| {
-                machine
-                    .mac
-                    .clone()
-                    .or_else(|| machine.serial.clone())
-                    .unwrap_or_default()
-            };
+            let name = |entry: &MachineEntry| entry.mac.clone().or(entry.serial.clone());
             return Err(ErrorClass::BadInput.error(format!(
                 "site.toml: nodes.machine has two entries for this server ({} and {}): remove \
                  one of them",
-                name(a),
-                name(b)
+                name(a).unwrap_or_default(),
+                name(b).unwrap_or_default()
             )));
         }
         Ok(first)
@@ -218,17 +212,13 @@ impl Site {
         (row, pos): (u8, u8),
         address: Ipv4Addr,
     ) -> NodeIdentity {
+        let number = self.number_in_name(pos);
         let rack = machine
             .and_then(|machine| machine.rack.as_deref())
             .unwrap_or(&self.site.rack);
         let name = match machine.and_then(|machine| machine.name.clone()) {
             Some(name) => name,
-            None => expand_name_pattern(
-                &self.nodes.name_pattern,
-                rack,
-                row,
-                self.number_in_name(pos),
-            ),
+            None => expand_name_pattern(&self.nodes.name_pattern, rack, row, number),
         };
         NodeIdentity {
             address,

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 
-use crate::reader::TableReader;
+use crate::reader::{TableReader, most_similar};
 use crate::schema::Effect::AtOnce;
 use crate::schema::declare;
 use crate::values::{Validated, accept_if, is_proxmox_id};
@@ -107,11 +107,7 @@ fn identifier(text: &str) -> Validated<String> {
 }
 
 fn privilege(text: &str) -> Validated<String> {
-    let similarity = |known: &str| strsim::jaro_winkler(text, known);
-    let nearest = PRIVILEGES
-        .split(' ')
-        .max_by(|a, b| similarity(a).total_cmp(&similarity(b)))
-        .unwrap_or_default();
+    let nearest = most_similar(text, PRIVILEGES.split(' '), 0.0).unwrap_or_default();
     let wanted = format!("a privilege of Proxmox VE 9 such as {nearest}");
     accept_if(nearest == text, text, &wanted)
 }

@@ -53,11 +53,8 @@ pub fn unchangeable_values(site: &Site) -> Result<Vec<(&'static str, String)>> {
     let mut all = values_by_key(site)?;
     let mut values = Vec::new();
     for key in SITE_KEYS.iter().filter(|key| key.effect == Effect::Never) {
-        let default = key.default.map(str::to_owned);
-        values.push((
-            key.path,
-            all.remove(key.path).or(default).unwrap_or_default(),
-        ));
+        let value = all.remove(key.path).or(key.default.map(str::to_owned));
+        values.push((key.path, value.unwrap_or_default()));
     }
 
     let range_start = site.nodes.addresses.map(|range| range.first.to_string());
@@ -68,21 +65,14 @@ pub fn unchangeable_values(site: &Site) -> Result<Vec<(&'static str, String)>> {
 /// The value of each key, secret or not.
 fn values_by_key(site: &Site) -> Result<BTreeMap<String, String>> {
     let mut all = BTreeMap::new();
-    for (section, value) in serde_json::to_value(site)?
-        .as_object()
-        .context("a site has sections")?
-    {
-        match value.as_object() {
-            Some(table) => {
-                all.extend(
-                    table
-                        .iter()
-                        .map(|(key, value)| (format!("{section}.{key}"), value.to_string())),
-                );
-            }
-            None => {
-                all.insert(section.clone(), value.to_string());
-            }
+    let serialised = serde_json::to_value(site)?;
+    for (section, value) in serialised.as_object().context("a site has sections")? {
+        let Some(table) = value.as_object() else {
+            all.insert(section.clone(), value.to_string());
+            continue;
+        };
+        for (key, value) in table {
+            all.insert(format!("{section}.{key}"), value.to_string());
         }
     }
 

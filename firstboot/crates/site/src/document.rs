@@ -3,12 +3,12 @@
 use std::path::Path;
 
 use cias_host::outcome::ErrorClass;
+use toml_edit::{DocumentMut, TomlError};
 
 use super::findings::{Finding, Findings};
-use super::load::check_is_text;
 use super::reader::TableReader;
 use super::shown::escape_invisible;
-use super::source;
+use super::source::{self, MAX_SITE_BYTES, TextFile};
 
 /// Returns what `read` makes of the file at `path`, or all findings, including unknown keys.
 /// `content` describes such a file for messages.
@@ -17,50 +17,36 @@ pub fn validate_file<T>(
     content: &str,
     read: impl FnOnce(&TableReader<'_, '_>) -> T,
 ) -> anyhow::Result<Result<T, Vec<Finding>>> {
+    let source = read_source(path, MAX_SITE_BYTES, content)?;
     let file = path.display().to_string();
-    let source = source::read(path).map_err(|problem| {
-        ErrorClass::BadInput.error(format!(
-            "{} {problem}: name {content}",
-            escape_invisible(&file)
-        ))
-    })?;
-
-    let findings = Findings::new(&file, &source.text);
-    let document = if check_is_text(&source, &findings, content) {
-        findings.parse()
-    } else {
-        None
-    };
-    let value = document.map(|document| {
-        let root = TableReader::root(document.as_table(), &findings);
-        let value = read(&root);
-        root.finish();
-        value
-    });
-
-    let errors = findings.finish().findings;
-    Ok(match value {
-        Some(value) if errors.is_empty() => Ok(value),
-        _ => Err(errors),
-    })
+    if let Some(finding) = text_finding(&file, &source, content) {
+        return Ok(Err(vec![finding]));
+    }
+    Ok(validate_text(&file, &source.text, read).map(|(value, _warnings)| value))
 }
 
 /// Reads a text file of at most `limit` bytes. `content` describes such a file for messages.
 pub fn read_text(path: &Path, limit: usize, content: &str) -> anyhow::Result<String> {
-    let file = path.display().to_string();
-    let source = source::read_at_most(path, limit).map_err(|problem| {
-        ErrorClass::BadInput.error(format!(
-            "{} {problem}: name {content}",
-            escape_invisible(&file)
-        ))
-    })?;
-
-    let findings = Findings::new(&file, &source.text);
-    check_is_text(&source, &findings, content);
-    match findings.finish().findings.first() {
+    let source = read_source(path, limit, content)?;
+    match text_finding(&path.display().to_string(), &source, content) {
         Some(finding) => Err(ErrorClass::BadInput.error(finding.to_string())),
         None => Ok(source.text),
     }
+}
+
+/// Reads a file that the user has named. The error asks them to name `content` instead.
+pub(super) fn read_source(path: &Path, limit: usize, content: &str) -> anyhow::Result<TextFile> {
+    source::read_at_most(path, limit).map_err(|problem| {
+        let file = escape_invisible(&path.display().to_string());
+        ErrorClass::BadInput.error(format!("{file} {problem}: name {content}"))
+    })
+}
+
+/// The finding about a file that is empty or not text.
+fn text_finding(file: &str, source: &TextFile, content: &str) -> Option<Finding> {
+    let findings = Findings::new(file, &source.text);
+    source.check_is_text(&findings, content);
+    findings.finish().findings.pop()
 }
 
 /// As [`validate_file`], for `text` that came from `file`. The value is returned with its warnings.
@@ -82,6 +68,12 @@ pub fn validate_text<T>(
         Some(value) if report.findings.is_empty() => Ok((value, report.warnings)),
         _ => Err(report.findings),
     }
+}
+
+/// The error has only the parser's message: the broken line may hold a secret.
+pub(crate) fn parse_for_editing(text: &str) -> anyhow::Result<DocumentMut> {
+    text.parse()
+        .map_err(|error: TomlError| anyhow::anyhow!("{}", error.message()))
 }
 
 /// Whether `root` is the answer file of Proxmox's automated installer.

@@ -84,6 +84,16 @@ impl Finding {
         }
     }
 
+    /// The [`Self::message`] as a sentence. A problem may begin with a name or a value, which keeps
+    /// its spelling.
+    pub fn sentence(&self) -> String {
+        let mut sentence = self.message() + ".";
+        if self.wording != Wording::Problem {
+            sentence[..1].make_ascii_uppercase();
+        }
+        sentence
+    }
+
     /// Escapes terminal control characters in every field that may hold untrusted text.
     #[must_use]
     pub(super) fn escaped(self) -> Self {
@@ -99,22 +109,19 @@ impl Finding {
 
 impl fmt::Display for Finding {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self {
-            file,
-            line,
-            column,
-            key,
-            ..
-        } = self;
-        if !file.is_empty() {
-            write!(out, "{file}:")?;
-        }
-        write!(out, "{line}:{column}: {key}: {}", self.message())
+        let place = describe_place(&self.file, (self.line, self.column));
+        write!(out, "{place}: {}: {}", self.key, self.message())
     }
 }
 
 /// Line and column, both from 1.
 pub type LineColumn = (usize, usize);
+
+/// `FILE:LINE:COLUMN`, without the first for text that came from no file.
+fn describe_place(file: &str, (line, column): LineColumn) -> String {
+    let separator = if file.is_empty() { "" } else { ":" };
+    format!("{file}{separator}{line}:{column}")
+}
 
 /// The location of each key in a file. Array tables carry their index: `nodes.machine[0].mac`.
 #[derive(Clone, Debug, Default)]
@@ -128,15 +135,10 @@ impl KeyLocations {
 
     /// The location of `path`, or of the nearest enclosing table if the file does not set it.
     pub fn of(&self, path: &str) -> LineColumn {
-        let mut path = path;
-        loop {
-            if let Some(location) = self.0.get(path) {
-                return *location;
-            }
-            match path.rfind(['.', '[']) {
-                Some(end) => path = &path[..end],
-                None => return (1, 1),
-            }
+        match (self.0.get(path), path.rfind(['.', '['])) {
+            (Some(location), _) => *location,
+            (None, Some(end)) => self.of(&path[..end]),
+            (None, None) => (1, 1),
         }
     }
 }
@@ -197,16 +199,13 @@ impl Findings {
     /// Remembers that `path` is at byte `offset`.
     pub(super) fn record_location(&self, path: &str, offset: usize) {
         let location = self.location_at(offset);
-        self.locations
-            .borrow_mut()
-            .0
-            .entry(path.to_owned())
-            .or_insert(location);
+        let mut locations = self.locations.borrow_mut();
+        locations.0.entry(path.to_owned()).or_insert(location);
     }
 
     /// Reports that the value of `path` is not among the allowed ones.
-    pub fn report(&self, path: &str, found: impl Into<String>, wanted: impl Into<String>) {
-        self.report_as(Wording::Comparison, path, found.into(), wanted.into());
+    pub fn report(&self, path: &str, found: impl fmt::Display, wanted: impl Into<String>) {
+        self.report_as(Wording::Comparison, path, found.to_string(), wanted.into());
     }
 
     /// Reports any other error at `path`. `problem` and `fix` are whole clauses.
@@ -222,14 +221,8 @@ impl Findings {
     /// Reports a problem of the whole file, at byte `offset`.
     pub(super) fn report_file(&self, offset: usize, problem: &str, fix: &str) {
         let location = self.location_at(offset);
-        self.push(
-            location,
-            "(file)",
-            Wording::Problem,
-            problem.into(),
-            fix.into(),
-            None,
-        );
+        let (problem, fix) = (problem.to_owned(), fix.to_owned());
+        self.push(location, "(file)", Wording::Problem, problem, fix, None);
     }
 
     /// Reports that `path` is missing, unless a line with a syntax error may have held it.
@@ -259,26 +252,15 @@ impl Findings {
         wanted: String,
         nearest: Option<String>,
     ) {
-        self.push(
-            self.location_at(offset),
-            path,
-            Wording::UnknownKey,
-            "an unknown key".into(),
-            wanted,
-            nearest,
-        );
+        let location = self.location_at(offset);
+        let found = "an unknown key".to_owned();
+        self.push(location, path, Wording::UnknownKey, found, wanted, nearest);
     }
 
     /// Reports an error in a part of the value of `path`, at byte `offset`.
-    pub(super) fn report_at(&self, offset: usize, path: &str, found: &str, wanted: String) {
-        self.push(
-            self.location_at(offset),
-            path,
-            Wording::Comparison,
-            found.to_owned(),
-            wanted,
-            None,
-        );
+    pub(super) fn report_at(&self, offset: usize, path: &str, found: String, wanted: String) {
+        let location = self.location_at(offset);
+        self.push(location, path, Wording::Comparison, found, wanted, None);
     }
 
     /// Whether `path`, a table around it or a key below it has a finding.
@@ -294,6 +276,11 @@ impl Findings {
             .any(|bad| encloses(bad, path) || encloses(path, bad))
     }
 
+    /// Whether [`Self::has_error`] holds for one of `paths`.
+    pub fn has_any_error(&self, paths: &[&str]) -> bool {
+        paths.iter().any(|path| self.has_error(path))
+    }
+
     /// Whether the file sets `path`.
     pub(super) fn is_set(&self, path: &str) -> bool {
         self.locations.borrow().is_set(path)
@@ -306,17 +293,8 @@ impl Findings {
     /// Warns about an allowed value; `consequence` says what it leads to.
     pub fn warn(&self, path: &str, consequence: &str) {
         let location = self.locations.borrow().of(path);
-        let file = if self.file.is_empty() {
-            String::new()
-        } else {
-            format!("{}:", self.file)
-        };
-        let line = format!(
-            "{file}{}:{}: {}: {consequence}",
-            location.0,
-            location.1,
-            display_path(path)
-        );
+        let place = describe_place(&self.file, location);
+        let line = format!("{place}: {}: {consequence}", display_path(path));
         self.warnings
             .borrow_mut()
             .push((location, escape_invisible(&line)));
@@ -379,14 +357,8 @@ impl Findings {
     fn location_at(&self, offset: usize) -> LineColumn {
         let line = self.line_starts.partition_point(|start| *start <= offset);
         let start = self.line_starts[line - 1];
-        let column = self
-            .text
-            .get(start..offset)
-            .unwrap_or_default()
-            .chars()
-            .count()
-            + 1;
-        (line, column)
+        let before = self.text.get(start..offset).unwrap_or_default();
+        (line, before.chars().count() + 1)
     }
 
     fn push(

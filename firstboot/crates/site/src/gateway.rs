@@ -64,14 +64,10 @@ pub struct GatewayConfig {
 #[derive(Clone, Debug, Serialize)]
 pub struct ArchiveDownload {
     /// Only the host is serialised, because the rest may be a secret.
-    #[serde(serialize_with = "serialize_host")]
+    #[serde(serialize_with = "values::serialize_host")]
     pub url: String,
     /// In lower case.
     pub sha256: String,
-}
-
-fn serialize_host<S: serde::Serializer>(url: &str, out: S) -> Result<S::Ok, S::Error> {
-    out.serialize_str(&values::redacted_url(url))
 }
 
 /// The extension that fits a file with these first bytes.
@@ -141,13 +137,8 @@ pub(super) fn read(section: &TableReader, net: &NetworkConfig) -> Option<Gateway
         .flag_or(false);
     let download = download(section);
 
-    let require = |key, wanted| {
-        if !section.has(key) {
-            section.report_missing(key, wanted);
-        }
-    };
     if section.has("proxmox_address") {
-        require("kind", "appliance, zentyal3 or none");
+        section.require("kind", "appliance, zentyal3 or none");
     }
     let kind = match kind.as_str() {
         "appliance" => GatewayKind::Appliance,
@@ -155,24 +146,24 @@ pub(super) fn read(section: &TableReader, net: &NetworkConfig) -> Option<Gateway
         _ => return None,
     };
 
-    require(
+    section.require(
         "proxmox_address",
         "the gateway VM's first address in the upstream network",
     );
     if netmask.is_none() {
-        require(
+        section.require(
             "netmask",
             "the mask of the upstream network, or network.wan_address",
         );
     }
     if gateway.is_none() {
-        require(
+        section.require(
             "gateway",
             "the router of the upstream network, or network.wan_gateway",
         );
     }
     if section.has("url") {
-        require(
+        section.require(
             "sha256",
             "the SHA-256 of the file at gateway.url, as `sha256sum` prints it",
         );
@@ -201,11 +192,8 @@ fn vm_addresses(section: &TableReader) -> Vec<Ipv4Addr> {
         .with_example("192.168.56.104")
         .list(values::address);
     if vm_addresses.len() > MAX_VM_ADDRESSES {
-        section.report(
-            "vm_addresses",
-            format!("a list of {}", vm_addresses.len()),
-            format!("at most {MAX_VM_ADDRESSES}"),
-        );
+        let found = format!("a list of {}", vm_addresses.len());
+        section.report("vm_addresses", found, format!("at most {MAX_VM_ADDRESSES}"));
     }
     vm_addresses
 }
@@ -231,11 +219,10 @@ fn download(section: &TableReader) -> Option<ArchiveDownload> {
 }
 
 fn admin_account(text: &str) -> Result<String, String> {
-    let is_allowed = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || "-_".contains(c);
     let is_valid = text.len() <= 32
         && text.starts_with(|c: char| c.is_ascii_lowercase())
         && text != "root"
-        && text.chars().all(is_allowed);
+        && values::is_lower_case_of(text, "-_");
     values::accept_if(
         is_valid,
         text,

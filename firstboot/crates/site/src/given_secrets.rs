@@ -81,10 +81,8 @@ impl GivenSecrets {
     /// Takes the contents of a secrets file. Findings show `name` in place of a file name.
     pub fn from_bytes(name: &str, bytes: &[u8]) -> Result<Self> {
         if bytes.len() > MAX_SITE_BYTES {
-            return Err(unusable(
-                name,
-                &format!("has more than {MAX_SITE_BYTES} bytes"),
-            ));
+            let problem = format!("has more than {MAX_SITE_BYTES} bytes");
+            return Err(unusable(name, &problem));
         }
         Ok(Self {
             name: name.to_owned(),

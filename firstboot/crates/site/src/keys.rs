@@ -99,16 +99,11 @@ fn ecdsa_or_rsa_key(text: &str, policy: &KeyPolicy) -> Validated<String> {
         return Err("the key on one line: a line end stands in the middle of it".into());
     }
 
-    let is_whole = || {
-        parse_bare_key(key)
-            .and_then(|key| key.fields())
-            .is_some_and(|parts| parts.len() >= 3)
-    };
-    if words
+    let has_known_type = words
         .first()
-        .is_some_and(|kind| policy.types.contains(kind))
-        && !is_whole()
-    {
+        .is_some_and(|kind| policy.types.contains(kind));
+    let fields = parse_bare_key(key).and_then(|key| key.fields());
+    if has_known_type && fields.is_none_or(|fields| fields.len() < 3) {
         return Err(WANTED_WHOLE_KEY.into());
     }
 
@@ -129,8 +124,8 @@ pub(crate) fn single_key(text: &str) -> Validated<&str> {
 /// Counts the keys. A key type that no key material follows is part of a comment.
 fn count_keys(words: &[&str]) -> usize {
     words
-        .windows(2)
-        .filter(|pair| KEY_TYPES.contains(&pair[0]) && pair[1].starts_with("AAAA"))
+        .array_windows()
+        .filter(|[kind, material]| KEY_TYPES.contains(kind) && material.starts_with("AAAA"))
         .count()
 }
 
@@ -180,10 +175,7 @@ pub(super) fn check_key_pairs(secrets: &SiteSecrets, findings: &Findings) {
         let is_pair = decode_pem(private)
             .zip(public_number(public, &ENROLMENT_KEYS))
             .is_some_and(|((_, der), number)| contains_bytes(&der, &number));
-        if !is_pair
-            && !findings.has_error(&format!("site.secrets.{name}"))
-            && !findings.has_error(&path)
-        {
+        if !is_pair && !findings.has_any_error(&[&format!("site.secrets.{name}"), &path]) {
             findings.report_problem(
                 &path,
                 format!("this is not the public half of {name}"),

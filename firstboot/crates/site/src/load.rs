@@ -4,18 +4,17 @@ use std::fmt;
 use std::path::Path;
 
 use anyhow::{Context, Result};
-use cias_host::outcome::ErrorClass;
 use cias_host::quote;
-use toml_edit::{DocumentMut, Item};
+use toml_edit::{DocumentMut, Item, TableLike};
 
 use super::findings::{Finding, Findings, KeyLocations, ValidationReport};
 use super::hooks::embed;
 use super::read::{self, SecretsFile};
 use super::reader::TableReader;
-use super::shown::{Disclosure, escape_invisible};
-use super::source::{self, TextFile};
+use super::shown::Disclosure;
+use super::source::{self, MAX_SITE_BYTES, TextFile};
 use super::validate::LoadPurpose;
-use super::{GivenSecrets, Site, decode, document, former_defaults, validate, values};
+use super::{GivenSecrets, Site, document, former_defaults, validate, values};
 
 /// A site with the text that it came from.
 #[derive(Clone)]
@@ -159,24 +158,14 @@ fn load_and_validate(
     complete: impl Fn(&str) -> String,
 ) -> Result<Result<LoadedSite, Vec<Finding>>> {
     let file = path.display().to_string();
-    let mut source = source::read(path).map_err(|problem| {
-        let remedy = "name a site file, or make one with `cias-builder init` on your workstation";
-        let shown = escape_invisible(&file);
-        ErrorClass::BadInput.error(format!("{shown} {problem}: {remedy}"))
-    })?;
+    let wanted = "a site file, or make one with `cias-builder init` on your workstation";
+    let mut source = document::read_source(path, MAX_SITE_BYTES, wanted)?;
 
     source.text = complete(&source.text);
     let findings = Findings::new(&file, &source.text);
-    let document = if check_is_text(
-        &source,
-        &findings,
-        "a site; make one with `cias-builder init` on your workstation",
-    ) {
-        findings.parse()
-    } else {
-        None
-    };
-    let Some(document) = document else {
+    let content = "a site; make one with `cias-builder init` on your workstation";
+    let is_text = source.check_is_text(&findings, content);
+    let Some(document) = is_text.then(|| findings.parse()).flatten() else {
         check_private_mode(path, purpose, &source, &findings, "it may hold secrets");
         return Ok(Err(findings.finish().findings));
     };
@@ -286,12 +275,9 @@ fn load_secrets(
     let name = read::declare_secrets_file(general).text(|name| secrets_file_name(site_path, name));
 
     match (secrets, name) {
-        (SecretsSource::SiteFile, Some(name)) => Some(load_secrets_file(
-            site_path,
-            purpose,
-            &name,
-            general.findings(),
-        )),
+        (SecretsSource::SiteFile, Some(name)) => {
+            Some(load_secrets_file(site_path, purpose, &name, general))
+        }
         (SecretsSource::SiteFile, None) => has_secrets_file.then(LoadedSecrets::unreadable),
         (SecretsSource::Given(given), _) => {
             let findings = Findings::new(&given.name, &given.content.text);
@@ -310,19 +296,20 @@ fn load_secrets(
     }
 }
 
-/// Reads the secrets file `name`. If it cannot be read, that is reported in `site_findings`.
+/// Reads the secrets file `name`. If it cannot be read, that is reported in `general`, the site
+/// file's `[site]`.
 fn load_secrets_file(
     site_path: &Path,
     purpose: LoadPurpose,
     name: &str,
-    site_findings: &Findings,
+    general: &TableReader,
 ) -> LoadedSecrets {
     let path = site_path.with_file_name(name);
     let source = match source::read(&path) {
         Ok(source) => source,
         Err(problem) => {
-            site_findings.report_problem(
-                "site.secrets_file",
+            general.report_problem(
+                "secrets_file",
                 format!("{} {problem}", Disclosure::Value.describe_text(name)),
                 "name the file with the secrets, which must be beside this one",
             );
@@ -336,41 +323,17 @@ fn load_secrets_file(
 }
 
 fn parse_secrets(source: &TextFile, findings: Findings) -> LoadedSecrets {
-    let document = if check_is_text(
-        source,
-        &findings,
-        "site.root_password_hash and [site.secrets]",
-    ) {
-        findings.parse()
+    let is_text = source.check_is_text(&findings, "site.root_password_hash and [site.secrets]");
+    let values = if is_text && let Some(document) = findings.parse() {
+        read::secrets_file(&TableReader::root(document.as_table(), &findings))
     } else {
-        None
-    };
-
-    let values = match document {
-        Some(document) => read::secrets_file(&TableReader::root(document.as_table(), &findings)),
-        None => SecretsFile::unreadable(),
+        SecretsFile::unreadable()
     };
     LoadedSecrets {
         values,
         text: Some(source.text.clone()),
         findings: findings.finish().findings,
     }
-}
-
-/// Reports a file that is empty or not text, and returns whether there is something to parse.
-pub(super) fn check_is_text(source: &TextFile, findings: &Findings, content: &str) -> bool {
-    if let Some(undecodable) = &source.undecodable {
-        findings.report_file(
-            source.text.len(),
-            &format!("the file contains {undecodable}"),
-            decode::ENCODING_ADVICE,
-        );
-    } else if source.is_empty() {
-        findings.report_file(0, "the file is empty", &format!("it must hold {content}"));
-    } else {
-        return true;
-    }
-    false
 }
 
 /// Reports a file that others than its owner can access. For building an ISO, any mode will do on a
@@ -385,33 +348,19 @@ fn check_private_mode(
     let mode = source.mode;
     let is_mounted_secret = purpose == LoadPurpose::Installation && source.is_read_only;
     if source.is_shared() && !is_mounted_secret {
-        let wanted = format!(
-            "0600, as {reason}: {}",
-            cias_host::modes::privacy_advice(path)
-        );
-        findings.report_at(0, "(file)", &format!("mode {mode:04o}"), wanted);
+        let advice = cias_host::modes::privacy_advice(path);
+        let wanted = format!("0600, as {reason}: {advice}");
+        findings.report_at(0, "(file)", format!("mode {mode:04o}"), wanted);
     }
 }
 
 /// Merges the secrets file into the site file, giving the single file that a node gets.
 fn merge_secrets(purpose: LoadPurpose, text: &str, secrets: &str) -> Result<String> {
-    // The whole error would show the broken line, and so a secret.
-    let parse = |text: &str| {
-        text.parse::<DocumentMut>()
-            .map_err(|error| anyhow::anyhow!("{}", error.message()))
-    };
+    let mut merged = document::parse_for_editing(text).context("merging the secrets")?;
+    let mut secrets = document::parse_for_editing(secrets).context("merging the secrets")?;
 
-    let mut merged = parse(text).context("merging the secrets")?;
-    let mut secrets_document = parse(secrets).context("merging the secrets")?;
-    let site = merged
-        .get_mut("site")
-        .and_then(Item::as_table_like_mut)
-        .context("merging the secrets")?;
-    let secret_items = secrets_document
-        .get_mut("site")
-        .and_then(Item::as_table_like_mut)
-        .context("merging the secrets")?;
-
+    let site = table_mut(&mut merged, "site")?;
+    let secret_items = table_mut(&mut secrets, "site")?;
     site.remove("secrets_file");
     for key in ["root_password_hash", "secrets"] {
         if let Some(item) = secret_items.remove(key) {
@@ -419,15 +368,8 @@ fn merge_secrets(purpose: LoadPurpose, text: &str, secrets: &str) -> Result<Stri
         }
     }
 
-    let notify = secrets_document
-        .get_mut("notify")
-        .and_then(Item::as_table_like_mut);
-    if let Some(webhook) = notify.and_then(|notify| notify.remove("webhook")) {
-        let notify = merged.entry("notify").or_insert_with(toml_edit::table);
-        notify
-            .as_table_like_mut()
-            .context("merging the secrets")?
-            .insert("webhook", webhook);
+    if let Some(webhook) = table_mut(&mut secrets, "notify")?.remove("webhook") {
+        table_mut(&mut merged, "notify")?.insert("webhook", webhook);
     }
 
     let merged = merged.to_string();
@@ -436,4 +378,10 @@ fn merge_secrets(purpose: LoadPurpose, text: &str, secrets: &str) -> Result<Stri
         anyhow::bail!("merging the secrets: {first}");
     }
     Ok(merged)
+}
+
+/// The table `name`, which is added if it is missing.
+fn table_mut<'d>(document: &'d mut DocumentMut, name: &str) -> Result<&'d mut dyn TableLike> {
+    let item = document.entry(name).or_insert_with(toml_edit::table);
+    item.as_table_like_mut().context("merging the secrets")
 }

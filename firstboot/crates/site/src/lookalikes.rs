@@ -3,17 +3,17 @@
 
 /// The name of such a character, and what to type instead.
 fn describe(c: char) -> Option<(&'static str, String)> {
-    let plain = |c: &str| format!("a plain {c}");
+    let plain = |c: char| format!("a plain {c}");
     let (name, instead) = match c {
-        '\u{2018}'..='\u{201f}' => ("a curly quote", plain("\"")),
+        '\u{2018}'..='\u{201f}' => ("a curly quote", plain('"')),
         '\u{ab}' | '\u{bb}' | '\u{b4}' | '\u{2032}' | '\u{2033}' | '\u{2039}' | '\u{203a}' => {
-            ("a quote of another kind", plain("\""))
+            ("a quote of another kind", plain('"'))
         }
         '\u{a0}' | '\u{2007}' | '\u{202f}' => ("a no-break space", "a plain blank".into()),
         '\u{2000}'..='\u{200a}' | '\u{205f}' | '\u{3000}' => {
             ("a wide space", "a plain blank".into())
         }
-        '\u{2010}'..='\u{2015}' | '\u{2212}' => ("a dash", plain("-")),
+        '\u{2010}'..='\u{2015}' | '\u{2212}' => ("a dash", plain('-')),
         '\u{2026}' => ("an ellipsis", "plain dots".into()),
         '\u{ad}' | '\u{200b}'..='\u{200f}' | '\u{2028}' | '\u{2029}' | '\u{2060}' | '\u{feff}' => {
             ("an invisible character", "nothing in its place".into())
@@ -21,12 +21,8 @@ fn describe(c: char) -> Option<(&'static str, String)> {
         '\u{ff01}'..='\u{ff5e}' => {
             let narrow = char::from_u32(c as u32 - 0xfee0).filter(char::is_ascii_punctuation);
             // Letters and digits are not shown: they may be a password's.
-            (
-                "a full-width character",
-                narrow.map_or("the plain letter or digit".into(), |c| {
-                    plain(&c.to_string())
-                }),
-            )
+            let instead = narrow.map_or("the plain letter or digit".into(), plain);
+            ("a full-width character", instead)
         }
         _ => return None,
     };

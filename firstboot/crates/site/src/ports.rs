@@ -178,11 +178,7 @@ pub fn nic_selector(text: &str) -> Result<NicSelector, String> {
         return Err("a wired NIC, as `cias facts` lists them".into());
     }
 
-    let is_word = !text.is_empty()
-        && text.len() <= 56
-        && text
-            .chars()
-            .all(|c| c.is_ascii_alphanumeric() || c == '_' || c == '-');
+    let is_word = (1..=56).contains(&text.len()) && values::is_made_of(text, "_-");
     if !is_word {
         return Err("a name such as enp2s0, a driver such as igb, a MAC address such as 52:54:00:12:34:56 or a PCI path such as 0000:02:00.0".into());
     }
@@ -203,10 +199,7 @@ fn full_pci_path(text: &str) -> Option<String> {
 /// Whether `text` is `DOMAIN:BUS:DEVICE.FUNCTION`, as sysfs writes it.
 pub fn is_pci_path(text: &str) -> bool {
     let is_hex = |part: &str, length: usize| {
-        part.len() == length
-            && part
-                .chars()
-                .all(|c| c.is_ascii_digit() || ('a'..='f').contains(&c))
+        part.len() == length && part.chars().all(|c| matches!(c, '0'..='9' | 'a'..='f'))
     };
 
     let Some((rest, function)) = text.split_once('.') else {

@@ -1,14 +1,16 @@
 //! Walks a TOML table key by key and reports every error, instead of stopping at the first.
 
 use std::cell::RefCell;
+use std::fmt::Display;
 use std::ops::RangeInclusive;
 
-use toml_edit::{Item, Table, TableLike, Value};
+use toml_edit::{Item, Key, Table, TableLike, Value};
 
 use super::findings::{Findings, display_path};
 use super::lookalikes;
 use super::schema::SiteKey;
 use super::shown::{self, Disclosure, SECRET_NOT_SHOWN};
+use super::values::Validated;
 
 /// From this similarity on (Jaro-Winkler, 0 to 1), a known key is suggested for an unknown one.
 const SUGGESTION_THRESHOLD: f64 = 0.75;
@@ -29,23 +31,22 @@ impl<'d, 'f> TableReader<'d, 'f> {
     pub fn root(table: &'d Table, findings: &'f Findings) -> Self {
         Self {
             table: Some(table),
-            path: String::new(),
-            offset: 0,
-            known_keys: RefCell::default(),
-            findings,
-            listed_keys: None,
+            ..Self::empty(findings, None)
         }
     }
 
-    /// An empty document, which collects the keys that its readers declare in `keys`.
-    pub(crate) fn listing(keys: &'f RefCell<Vec<SiteKey>>, findings: &'f Findings) -> Self {
+    /// An empty document. With `listed_keys`, it collects the keys that its readers declare there.
+    pub(crate) fn empty(
+        findings: &'f Findings,
+        listed_keys: Option<&'f RefCell<Vec<SiteKey>>>,
+    ) -> Self {
         Self {
             table: None,
             path: String::new(),
             offset: 0,
             known_keys: RefCell::default(),
             findings,
-            listed_keys: Some(keys),
+            listed_keys,
         }
     }
 
@@ -78,19 +79,11 @@ impl<'d, 'f> TableReader<'d, 'f> {
         let item = self.item(key);
         let table = item.and_then(Item::as_table_like);
         if let (Some(item), None) = (item, table) {
-            self.report(
-                key,
-                describe_type(item),
-                format!("a table: [{}]", display_path(&path)),
-            );
+            let wanted = format!("a table: [{}]", display_path(&path));
+            self.report(key, describe_type(item), wanted);
         }
 
-        let offset = if item.is_some() {
-            self.offset_of(key)
-        } else {
-            self.offset
-        };
-        self.child(table, path, offset)
+        self.child(table, path, self.offset_of(key))
     }
 
     fn child(&self, table: Option<&'d dyn TableLike>, path: String, offset: usize) -> Self {
@@ -98,9 +91,7 @@ impl<'d, 'f> TableReader<'d, 'f> {
             table,
             path,
             offset,
-            known_keys: RefCell::default(),
-            findings: self.findings,
-            listed_keys: self.listed_keys,
+            ..Self::empty(self.findings, self.listed_keys)
         }
     }
 
@@ -115,11 +106,8 @@ impl<'d, 'f> TableReader<'d, 'f> {
             return Vec::new();
         };
         let Some(array) = item.as_array_of_tables() else {
-            self.report(
-                key,
-                describe_type(item),
-                format!("tables: [[{}]]", display_path(&path)),
-            );
+            let wanted = format!("tables: [[{}]]", display_path(&path));
+            self.report(key, describe_type(item), wanted);
             return Vec::new();
         };
 
@@ -145,13 +133,11 @@ impl<'d, 'f> TableReader<'d, 'f> {
             let path = format!("{}[{index}]", self.path_of(key));
             let offset = value.span().map_or(self.offset, |span| span.start);
             self.findings.record_location(&path, offset);
-            match value.as_inline_table() {
-                Some(table) => rows.push(self.child(Some(table), path, offset)),
-                None => self.findings.report(
-                    &path,
-                    Disclosure::Value.describe_value(value),
-                    "a table in { }",
-                ),
+            if let Some(table) = value.as_inline_table() {
+                rows.push(self.child(Some(table), path, offset));
+            } else {
+                let found = Disclosure::Value.describe_value(value);
+                self.findings.report(&path, found, "a table in { }");
             }
         }
         rows
@@ -161,8 +147,8 @@ impl<'d, 'f> TableReader<'d, 'f> {
     /// [`TableReader::finish`] on such a table.
     pub fn pairs<K, V>(
         &self,
-        accept_key: impl Fn(&str) -> Result<K, String>,
-        accept: impl Fn(&str) -> Result<V, String>,
+        accept_key: impl Fn(&str) -> Validated<K>,
+        accept: impl Fn(&str) -> Validated<V>,
     ) -> Vec<(K, V)> {
         let mut pairs = Vec::new();
         for (key, item) in self.table.iter().flat_map(|table| table.iter()) {
@@ -176,10 +162,7 @@ impl<'d, 'f> TableReader<'d, 'f> {
                     .report_unknown(offset, &self.path_of(&name), wanted.clone(), None);
             }
 
-            let value = item
-                .as_str()
-                .ok_or_else(|| "a string in quotes".to_owned())
-                .and_then(&accept);
+            let value = accept_string(item.as_str(), &accept);
             if let Err(wanted) = &value {
                 let found = item.as_value().map_or_else(
                     || describe_type(item),
@@ -218,7 +201,7 @@ impl<'d, 'f> TableReader<'d, 'f> {
         }
     }
 
-    pub fn report(&self, key: &str, found: impl Into<String>, wanted: impl Into<String>) {
+    pub fn report(&self, key: &str, found: impl Display, wanted: impl Into<String>) {
         self.findings.report(&self.path_of(key), found, wanted);
     }
 
@@ -231,13 +214,34 @@ impl<'d, 'f> TableReader<'d, 'f> {
         self.findings.report_missing(&self.path_of(key), wanted);
     }
 
+    pub fn warn(&self, key: &str, consequence: &str) {
+        self.findings.warn(&self.path_of(key), consequence);
+    }
+
+    /// Reports the key unless the file sets it. `wanted` describes its value.
+    pub fn require(&self, key: &'static str, wanted: &str) {
+        if !self.has(key) {
+            self.report_missing(key, wanted);
+        }
+    }
+
     /// A string that `accept` turns into a value; its error says what is wanted instead.
-    pub fn text<T>(
+    pub fn text<T>(&self, key: &'static str, accept: impl Fn(&str) -> Validated<T>) -> Option<T> {
+        self.text_showing(key, Disclosure::Value, accept)
+    }
+
+    /// As [`TableReader::text`], with the `default` spelt as in a file.
+    ///
+    /// # Panics
+    /// If `accept` refuses the default, which every test with such a file would show.
+    pub fn text_or<T>(
         &self,
         key: &'static str,
-        accept: impl Fn(&str) -> Result<T, String>,
-    ) -> Option<T> {
-        self.text_showing(key, Disclosure::Value, accept)
+        default: &str,
+        accept: impl Fn(&str) -> Validated<T>,
+    ) -> T {
+        let given = self.text(key, &accept);
+        given.unwrap_or_else(|| accept(default).expect("a key accepts its own default"))
     }
 
     /// As [`TableReader::text`], with a limit on how much of a wrong string a finding may show.
@@ -245,20 +249,12 @@ impl<'d, 'f> TableReader<'d, 'f> {
         &self,
         key: &'static str,
         disclosure: Disclosure,
-        accept: impl Fn(&str) -> Result<T, String>,
+        accept: impl Fn(&str) -> Validated<T>,
     ) -> Option<T> {
         let value = self.value(key)?;
-        let Some(text) = value.as_str() else {
-            return self.report_wrong_value(key, disclosure, value, "a string in quotes");
-        };
-
-        match accept(text) {
-            Ok(accepted) => Some(accepted),
-            Err(wanted) => {
-                self.report(key, disclosure.describe_text(text), wanted);
-                None
-            }
-        }
+        accept_string(value.as_str(), accept)
+            .map_err(|wanted| self.report(key, disclosure.describe_value(value), wanted))
+            .ok()
     }
 
     /// As [`TableReader::text`], for a required key.
@@ -266,11 +262,9 @@ impl<'d, 'f> TableReader<'d, 'f> {
         &self,
         key: &'static str,
         wanted: &str,
-        accept: impl Fn(&str) -> Result<T, String>,
+        accept: impl Fn(&str) -> Validated<T>,
     ) -> Option<T> {
-        if !self.has(key) {
-            self.report_missing(key, wanted);
-        }
+        self.require(key, wanted);
         self.text(key, accept)
     }
 
@@ -279,33 +273,19 @@ impl<'d, 'f> TableReader<'d, 'f> {
         &self,
         key: &'static str,
         wanted: &str,
-        accept: impl Fn(&str) -> Result<T, String>,
+        accept: impl Fn(&str) -> Validated<T>,
     ) -> Option<T> {
-        let Some(item) = self.item(key) else {
-            self.report_missing(key, wanted);
+        self.require(key, wanted);
+        let text = self.item(key)?.as_str();
+        if text == Some("") {
+            self.findings.report_unset(&self.path_of(key), wanted);
             return None;
-        };
-        let (found, result) = match item.as_str() {
-            Some("") => {
-                self.findings.report_unset(&self.path_of(key), wanted);
-                return None;
-            }
-            Some(text) => (
-                lookalikes::with_hint(SECRET_NOT_SHOWN.into(), text),
-                accept(text),
-            ),
-            None => (
-                SECRET_NOT_SHOWN.to_owned(),
-                Err("a string in quotes".to_owned()),
-            ),
-        };
-        match result {
-            Ok(accepted) => Some(accepted),
-            Err(wanted) => {
-                self.report(key, found, wanted);
-                None
-            }
         }
+
+        let found = lookalikes::with_hint(SECRET_NOT_SHOWN.into(), text.unwrap_or_default());
+        accept_string(text, accept)
+            .map_err(|wanted| self.report(key, found, wanted))
+            .ok()
     }
 
     /// A list of strings, each validated by itself.
@@ -313,29 +293,36 @@ impl<'d, 'f> TableReader<'d, 'f> {
         &self,
         key: &'static str,
         disclosure: Disclosure,
-        accept: impl Fn(&str) -> Result<T, String>,
+        accept: impl Fn(&str) -> Validated<T>,
+    ) -> Option<Vec<T>> {
+        self.list(key, disclosure, "a list of strings in [ ]", |item| {
+            accept_string(item.as_str(), &accept)
+        })
+    }
+
+    /// The items of a list that `accept` takes. `wanted` describes the whole list.
+    fn list<T>(
+        &self,
+        key: &'static str,
+        disclosure: Disclosure,
+        wanted: &str,
+        accept: impl Fn(&Value) -> Validated<T>,
     ) -> Option<Vec<T>> {
         let value = self.value(key)?;
         let Some(array) = value.as_array() else {
-            return self.report_wrong_value(key, disclosure, value, "a list of strings in [ ]");
+            self.report(key, disclosure.describe_value(value), wanted);
+            return None;
         };
 
         let mut values = Vec::new();
         for item in array {
-            let offset = item.span().map_or(self.offset, |span| span.start);
-            let accepted = item
-                .as_str()
-                .ok_or_else(|| "a string in quotes".to_owned())
-                .and_then(&accept);
-            match accepted {
+            match accept(item) {
                 Ok(value) => values.push(value),
                 Err(wanted) => {
-                    self.findings.report_at(
-                        offset,
-                        &self.path_of(key),
-                        &disclosure.describe_value(item),
-                        wanted,
-                    );
+                    let offset = item.span().map_or(self.offset, |span| span.start);
+                    let found = disclosure.describe_value(item);
+                    self.findings
+                        .report_at(offset, &self.path_of(key), found, wanted);
                 }
             }
         }
@@ -345,30 +332,31 @@ impl<'d, 'f> TableReader<'d, 'f> {
     /// The number of entries, valid or not, if the key is a list. `None` for an empty list in a
     /// file with a syntax error, which may have hidden its entries.
     pub fn list_length(&self, key: &'static str) -> Option<usize> {
-        let length = self
-            .item(key)
-            .and_then(Item::as_array)
-            .map(toml_edit::Array::len);
-        length.filter(|length| *length > 0 || !self.findings.has_syntax_error())
+        let length = self.item(key)?.as_array()?.len();
+        (length > 0 || !self.findings.has_syntax_error()).then_some(length)
     }
 
     /// A whole number inside `range`.
     pub fn number(&self, key: &'static str, range: RangeInclusive<i64>) -> Option<i64> {
-        let value = self.value(key)?;
-        match value.as_integer() {
-            Some(number) if range.contains(&number) => Some(number),
-            _ => {
-                let is_quoted = value
-                    .as_str()
-                    .is_some_and(|text| text.trim().parse::<i64>().is_ok());
-                self.report_wrong_value(
-                    key,
-                    Disclosure::Value,
-                    value,
-                    &without_quotes(whole_number(&range), is_quoted),
-                )
-            }
-        }
+        self.words_or_number(key, &[], range)
+    }
+
+    /// As [`TableReader::number`], for a type that holds all of `range`.
+    pub fn number_as<T: TryFrom<i64>>(
+        &self,
+        key: &'static str,
+        range: RangeInclusive<i64>,
+    ) -> Option<T> {
+        self.number(key, range)?.try_into().ok()
+    }
+
+    pub fn number_or<T: TryFrom<i64>>(
+        &self,
+        key: &'static str,
+        default: T,
+        range: RangeInclusive<i64>,
+    ) -> T {
+        self.number_as(key, range).unwrap_or(default)
     }
 
     /// A list of whole numbers inside `range`.
@@ -377,35 +365,29 @@ impl<'d, 'f> TableReader<'d, 'f> {
         key: &'static str,
         range: RangeInclusive<i64>,
     ) -> Option<Vec<i64>> {
-        let value = self.value(key)?;
-        let Some(array) = value.as_array() else {
-            let wanted = format!("a list in [ ], each item {}", whole_number(&range));
-            return self.report_wrong_value(key, Disclosure::Value, value, &wanted);
-        };
-
-        let mut numbers = Vec::new();
-        for item in array {
-            match item.as_integer() {
-                Some(number) if range.contains(&number) => numbers.push(number),
-                _ => self.findings.report_at(
-                    item.span().map_or(self.offset, |span| span.start),
-                    &self.path_of(key),
-                    &Disclosure::Value.describe_value(item),
-                    whole_number(&range),
-                ),
-            }
-        }
-        Some(numbers)
+        let wanted = format!("a list in [ ], each item {}", whole_number(&range));
+        self.list(key, Disclosure::Value, &wanted, |item| {
+            let number = item.as_integer().filter(|number| range.contains(number));
+            number.ok_or_else(|| whole_number(&range))
+        })
     }
 
     /// `true` or `false`.
     pub fn flag(&self, key: &'static str) -> Option<bool> {
         let value = self.value(key)?;
-        let is_quoted = matches!(value.as_str(), Some("true" | "false"));
-        let wanted = || without_quotes("true or false".to_owned(), is_quoted);
-        value
-            .as_bool()
-            .or_else(|| self.report_wrong_value(key, Disclosure::Value, value, &wanted()))
+        let wanted = match value {
+            Value::Boolean(flag) => return Some(*flag.value()),
+            _ if matches!(value.as_str(), Some("true" | "false")) => {
+                "true or false, without quotes"
+            }
+            _ => "true or false",
+        };
+        self.report(key, Disclosure::Value.describe_value(value), wanted);
+        None
+    }
+
+    pub fn flag_or(&self, key: &'static str, default: bool) -> bool {
+        self.flag(key).unwrap_or(default)
     }
 
     /// A whole number inside `range`; `None` for each of the strings `words`.
@@ -416,23 +398,17 @@ impl<'d, 'f> TableReader<'d, 'f> {
         range: RangeInclusive<i64>,
     ) -> Option<i64> {
         let value = self.value(key)?;
-        let quoted: Vec<String> = words.iter().map(|word| format!("{word:?}")).collect();
-        match (value.as_str(), value.as_integer()) {
-            (Some(text), _) if words.contains(&text) => None,
-            (_, Some(number)) if range.contains(&number) => Some(number),
-            (Some(text), _) if text.trim().parse::<i64>().is_ok() => self.report_wrong_value(
-                key,
-                Disclosure::Value,
-                value,
-                &without_quotes(whole_number(&range), true),
-            ),
-            _ => self.report_wrong_value(
-                key,
-                Disclosure::Value,
-                value,
-                &format!("{} or {}", quoted.join(", "), whole_number(&range)),
-            ),
-        }
+        let wanted = match (value.as_str(), value.as_integer()) {
+            (Some(text), _) if words.contains(&text) => return None,
+            (_, Some(number)) if range.contains(&number) => return Some(number),
+            (Some(text), _) if text.trim().parse::<i64>().is_ok() => {
+                whole_number(&range) + ", without quotes"
+            }
+            _ if words.is_empty() => whole_number(&range),
+            _ => format!("\"{}\" or {}", words.join("\", \""), whole_number(&range)),
+        };
+        self.report(key, Disclosure::Value.describe_value(value), wanted);
+        None
     }
 
     /// Whether the key's value is a whole number.
@@ -448,28 +424,19 @@ impl<'d, 'f> TableReader<'d, 'f> {
     /// Reports each key that was never asked for, and suggests the most similar known one.
     pub fn finish(&self) {
         let Some(table) = self.table else { return };
-        let mut known = self.known_keys.borrow().clone();
-        known.dedup();
-
+        let known = self.known_keys.borrow();
         for (key, _) in table.iter().filter(|(key, _)| !known.contains(key)) {
-            let nearest = known
-                .iter()
-                .max_by(|a, b| similarity(key, a).total_cmp(&similarity(key, b)));
-            let nearest = nearest.filter(|name| similarity(key, name) >= SUGGESTION_THRESHOLD);
+            let nearest = most_similar(key, known.iter().copied(), SUGGESTION_THRESHOLD);
             let nearest = nearest.map(|name| display_path(&self.path_of(name)));
             let wanted = match nearest {
                 Some(_) => "a known key".to_owned(),
                 None => format!("one of: {}", known.join(", ")),
             };
 
-            let name = table.get_key_value(key).and_then(|(name, _)| name.span());
+            let name = table.key(key).and_then(Key::span);
             let offset = name.map_or_else(|| self.offset_of(key), |span| span.start);
-            self.findings.report_unknown(
-                offset,
-                &self.path_of(&shown::describe_key(key)),
-                wanted,
-                nearest,
-            );
+            let path = self.path_of(&shown::describe_key(key));
+            self.findings.report_unknown(offset, &path, wanted, nearest);
         }
     }
 
@@ -486,15 +453,9 @@ impl<'d, 'f> TableReader<'d, 'f> {
 
     /// The offset of the value of `key`; for a table, of its header.
     fn offset_of(&self, key: &str) -> usize {
-        let value = self
-            .table
-            .and_then(|table| table.get(key))
-            .and_then(Item::span);
-        let name = self
-            .table
-            .and_then(|table| table.get_key_value(key))
-            .and_then(|(name, _)| name.span());
-        value.or(name).map_or(self.offset, |span| span.start)
+        let entry = self.table.and_then(|table| table.get_key_value(key));
+        let span = entry.and_then(|(name, value)| value.span().or(name.span()));
+        span.map_or(self.offset, |span| span.start)
     }
 
     fn value(&self, key: &'static str) -> Option<&'d Value> {
@@ -504,30 +465,15 @@ impl<'d, 'f> TableReader<'d, 'f> {
             None
         })
     }
+}
 
-    fn report_wrong_value<T>(
-        &self,
-        key: &str,
-        disclosure: Disclosure,
-        value: &Value,
-        wanted: &str,
-    ) -> Option<T> {
-        self.report(key, disclosure.describe_value(value), wanted);
-        None
-    }
+/// Validates a value that must be a string. `text` is `None` if it has another type.
+fn accept_string<T>(text: Option<&str>, accept: impl Fn(&str) -> Validated<T>) -> Validated<T> {
+    accept(text.ok_or("a string in quotes")?)
 }
 
 fn whole_number(range: &RangeInclusive<i64>) -> String {
     format!("a whole number from {} to {}", range.start(), range.end())
-}
-
-/// Adds to `wanted` that the value must not be in quotes.
-fn without_quotes(wanted: String, is_quoted: bool) -> String {
-    if is_quoted {
-        wanted + ", without quotes"
-    } else {
-        wanted
-    }
 }
 
 fn describe_type(item: &Item) -> String {
@@ -539,6 +485,13 @@ fn describe_type(item: &Item) -> String {
     }
 }
 
-fn similarity(a: &str, b: &str) -> f64 {
-    strsim::jaro_winkler(a, b)
+/// The name that resembles `text` most, if their similarity (Jaro-Winkler) reaches `threshold`.
+pub(crate) fn most_similar<'n>(
+    text: &str,
+    names: impl Iterator<Item = &'n str>,
+    threshold: f64,
+) -> Option<&'n str> {
+    let similarity = |name: &str| strsim::jaro_winkler(text, name);
+    let best = names.max_by(|a, b| similarity(a).total_cmp(&similarity(b)));
+    best.filter(|name| similarity(name) >= threshold)
 }

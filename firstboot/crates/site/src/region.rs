@@ -43,15 +43,9 @@ pub struct RegionPayload {
 impl fmt::Debug for RegionPayload {
     /// Leaves out the site file, which holds secrets.
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self {
-            build_id,
-            manifest_sha256,
-            ..
-        } = self;
-        let mut shown = out.debug_struct("RegionPayload");
-        shown
-            .field("build_id", build_id)
-            .field("manifest_sha256", manifest_sha256)
+        out.debug_struct("RegionPayload")
+            .field("build_id", &self.build_id)
+            .field("manifest_sha256", &self.manifest_sha256)
             .finish_non_exhaustive()
     }
 }
@@ -107,12 +101,9 @@ pub fn encode(payload: &RegionPayload) -> Result<Vec<u8>> {
     })?;
 
     let json = serde_json::to_vec(payload).context("writing the site's region")?;
+    let length = u32::try_from(json.len()).context("measuring the site")?;
     let mut region = MAGIC.to_vec();
-    region.extend(
-        u32::try_from(json.len())
-            .context("measuring the site")?
-            .to_le_bytes(),
-    );
+    region.extend(length.to_le_bytes());
     region.extend(json);
     region.resize(COPY_SIZE - TAG_SIZE, 0);
 
@@ -134,13 +125,9 @@ pub fn decode_with_index(region: &[u8]) -> Result<(usize, RegionPayload)> {
     }
 
     let (first, second) = region.split_at(COPY_SIZE);
-    let first_error = match decode_copy(first) {
-        Ok(payload) => return Ok((0, payload)),
-        Err(error) => error,
-    };
-    match decode_copy(second) {
-        Ok(payload) => Ok((1, payload)),
-        Err(_) => Err(first_error),
+    match decode_copy(first) {
+        Ok(payload) => Ok((0, payload)),
+        Err(first_error) => Ok((1, decode_copy(second).map_err(|_| first_error)?)),
     }
 }
 
@@ -156,10 +143,7 @@ fn decode_copy(copy: &[u8]) -> Result<RegionPayload> {
     }
 
     let (body, tag) = copy.split_at(COPY_SIZE - TAG_SIZE);
-    let length = body[MAGIC.len()..HEADER_SIZE]
-        .iter()
-        .rev()
-        .fold(0_usize, |sum, byte| sum << 8 | usize::from(*byte));
+    let length = u32::from_le_bytes(body[MAGIC.len()..HEADER_SIZE].try_into()?) as usize;
     let json = body
         .get(HEADER_SIZE..HEADER_SIZE.saturating_add(length))
         .ok_or_else(|| damaged_region("its length is wrong"))?;

@@ -5,6 +5,7 @@ pub use cias_host::text::escape_invisible;
 use toml_edit::Value;
 
 use super::lookalikes;
+use super::values::is_made_of;
 
 const MAX_VALUE_CHARS: usize = 60;
 
@@ -72,15 +73,12 @@ pub fn describe_value(text: &str) -> String {
 
 /// Quotes an unknown key, unless it looks like a misplaced secret.
 pub(super) fn describe_key(key: &str) -> String {
-    let is_bare = key
-        .chars()
-        .all(|c| c.is_ascii_alphanumeric() || c == '-' || c == '_');
     match key.chars().count() {
         length if length > MAX_KEY_CHARS || looks_like_a_secret(key) => {
             format!("(a key of {length} characters)")
         }
         0 => "\"\"".into(),
-        _ if is_bare => key.to_owned(),
+        _ if is_made_of(key, "-_") => key.to_owned(),
         _ => format!("{key:?}"),
     }
 }

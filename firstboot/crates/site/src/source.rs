@@ -12,7 +12,8 @@ use std::path::Path;
 use nix::fcntl::OFlag;
 use nix::sys::statvfs::{FsFlags, fstatvfs};
 
-use super::decode::{DecodedText, decode};
+use super::decode::{DecodedText, ENCODING_ADVICE, decode};
+use super::findings::Findings;
 use super::region;
 
 /// The ISO has no room for a larger site file.
@@ -47,8 +48,18 @@ impl TextFile {
         self.mode & 0o077 != 0
     }
 
-    pub(super) fn is_empty(&self) -> bool {
-        self.undecodable.is_none() && self.text.trim().is_empty()
+    /// Reports a file that is empty or not text, and returns whether there is something to parse.
+    /// `content` describes what it should hold.
+    pub(super) fn check_is_text(&self, findings: &Findings, content: &str) -> bool {
+        if let Some(undecodable) = &self.undecodable {
+            let problem = format!("the file contains {undecodable}");
+            findings.report_file(self.text.len(), &problem, ENCODING_ADVICE);
+        } else if self.text.trim().is_empty() {
+            findings.report_file(0, "the file is empty", &format!("it must hold {content}"));
+        } else {
+            return true;
+        }
+        false
     }
 }
 
@@ -115,10 +126,8 @@ fn check_plain_file(metadata: &Metadata, limit: usize) -> Result<(), String> {
         _ if kind.is_socket() => "a socket",
         _ if !kind.is_file() => "a device",
         _ if metadata.len() > limit as u64 => {
-            return Err(format!(
-                "has {} bytes, but the limit is {limit}",
-                metadata.len()
-            ));
+            let length = metadata.len();
+            return Err(format!("has {length} bytes, but the limit is {limit}"));
         }
         _ => return Ok(()),
     };

@@ -71,26 +71,27 @@ pub(super) struct SyntaxProblem {
     pub(crate) fix: String,
 }
 
+impl SyntaxProblem {
+    fn new(offset: usize, problem: &str, fix: &str) -> Self {
+        Self {
+            offset,
+            problem: problem.into(),
+            fix: fix.into(),
+        }
+    }
+}
+
 /// Diagnoses the error that the parser reports with `message` at `offset` of `text`.
 pub(super) fn diagnose(text: &str, offset: usize, message: &str) -> SyntaxProblem {
     let start = text[..offset].rfind('\n').map_or(0, |at| at + 1);
     let line = text[start..].lines().next().unwrap_or_default();
-    let cause = |offset, problem: &str, fix: &str| SyntaxProblem {
-        offset,
-        problem: problem.into(),
-        fix: fix.into(),
-    };
+    let cause = SyntaxProblem::new;
+    let begins_with = |marks: &[&str]| marks.iter().any(|mark| line.trim_start().starts_with(mark));
 
-    if ["```", "~~~"]
-        .iter()
-        .any(|fence| line.trim_start().starts_with(fence))
-    {
+    if begins_with(&["```", "~~~"]) {
         return cause(start, "this is a Markdown code fence", "delete the line");
     }
-    if FOREIGN_COMMENT_MARKERS
-        .iter()
-        .any(|mark| line.trim_start().starts_with(mark))
-    {
+    if begins_with(&FOREIGN_COMMENT_MARKERS) {
         return cause(start, "this is not a TOML comment", "begin it with #");
     }
 
@@ -130,12 +131,7 @@ pub(super) fn diagnose(text: &str, offset: usize, message: &str) -> SyntaxProble
     let after_equals = match statement.find('=') {
         Some(at) => at + 1,
         // A line of a multi-line list has no key.
-        None if ["invalid", "string values"]
-            .iter()
-            .any(|about| message.starts_with(about)) =>
-        {
-            0
-        }
+        None if message.starts_with("invalid") || message.starts_with("string values") => 0,
         None if line.trim_start().starts_with('[') => {
             let fix = "write it on a line of its own, like [network] or [[nas]]";
             return cause(start, "the table header is malformed", fix);
@@ -178,17 +174,12 @@ pub(super) fn diagnose(text: &str, offset: usize, message: &str) -> SyntaxProble
 
 /// Translates the parser's `message`, or passes it on if it is unknown.
 fn translate_parser_message(offset: usize, message: &str) -> SyntaxProblem {
-    let known = PARSER_MESSAGES
-        .iter()
-        .find(|(prefix, ..)| message.starts_with(prefix));
-    let (problem, fix) = known.map_or((message, TOML_LINE_ADVICE), |(_, problem, fix)| {
-        (*problem, *fix)
-    });
-    SyntaxProblem {
-        offset,
-        problem: problem.into(),
-        fix: fix.into(),
+    for (prefix, problem, fix) in PARSER_MESSAGES {
+        if message.starts_with(prefix) {
+            return SyntaxProblem::new(offset, problem, fix);
+        }
     }
+    SyntaxProblem::new(offset, message, TOML_LINE_ADVICE)
 }
 
 /// The advice for an unquoted value, with the key of its line as the example.
@@ -244,12 +235,8 @@ fn diagnose_duplicate(text: &str, start: usize, line: &str) -> Option<SyntaxProb
     let before: Vec<&str> = text[..start].lines().collect();
     let header = |line: &str| {
         let line = line.trim_start().strip_prefix('[')?;
-        Some(
-            line.split(']')
-                .next()?
-                .split_whitespace()
-                .collect::<String>(),
-        )
+        let name = line.split(']').next()?;
+        Some(name.split_whitespace().collect::<String>())
     };
 
     if let Some(name) = header(line) {
@@ -258,11 +245,8 @@ fn diagnose_duplicate(text: &str, start: usize, line: &str) -> Option<SyntaxProb
             .position(|line| header(line).as_ref() == Some(&name))?
             + 1;
         let problem = format!("this table already begins in line {first}");
-        return Some(SyntaxProblem {
-            offset,
-            problem,
-            fix: "put all its keys below one header".into(),
-        });
+        let fix = "put all its keys below one header";
+        return Some(SyntaxProblem::new(offset, &problem, fix));
     }
 
     let key = |line: &str| Some(line.split_once('=')?.0.trim().to_owned());
@@ -271,17 +255,10 @@ fn diagnose_duplicate(text: &str, start: usize, line: &str) -> Option<SyntaxProb
         .rposition(|line| header(line).is_some())
         .map_or(0, |at| at + 1);
     let name = key(line)?;
-    let first = before[table..]
-        .iter()
-        .position(|line| key(line).as_ref() == Some(&name))?
-        + table
-        + 1;
+    let first = (table..before.len()).find(|&at| key(before[at]).as_ref() == Some(&name))? + 1;
     let problem = format!("this key is already set in line {first}");
-    Some(SyntaxProblem {
-        offset,
-        problem,
-        fix: "delete one of the two lines".into(),
-    })
+    let fix = "delete one of the two lines";
+    Some(SyntaxProblem::new(offset, &problem, fix))
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use super::LoadedSite;
 use super::findings::{Finding, Wording, display_path};
+use super::reader::most_similar;
 use super::shown::escape_invisible;
 
 /// Where the table of countries and keyboards lies on the ISO.
@@ -226,20 +227,12 @@ impl LoadedSite {
 /// and en-us for us, or else the most similar one.
 fn closest_name(found: &str, names: &BTreeSet<String>) -> Option<String> {
     let last_part = |name: &str| {
-        name.rsplit(['/', '-'])
-            .next()
-            .unwrap_or_default()
-            .to_lowercase()
+        let (_, last) = name.rsplit_once(['/', '-']).unwrap_or(("", name));
+        last.to_lowercase()
     };
-    let mut same_last_part = names
-        .iter()
-        .filter(|name| last_part(name) == last_part(found));
-    let similarity = |name: &str| strsim::jaro_winkler(found, name);
-    let similar = || {
-        let best = names
-            .iter()
-            .max_by(|a, b| similarity(a).total_cmp(&similarity(b)));
-        best.filter(|name| similarity(name) >= SUGGESTION_THRESHOLD)
-    };
-    same_last_part.next().or_else(similar).cloned()
+    let names = || names.iter().map(String::as_str);
+    let closest = names()
+        .find(|name| last_part(name) == last_part(found))
+        .or_else(|| most_similar(found, names(), SUGGESTION_THRESHOLD));
+    closest.map(str::to_owned)
 }

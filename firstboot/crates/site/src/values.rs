@@ -6,7 +6,6 @@ mod hash;
 mod names;
 mod network;
 mod schedule;
-mod ups;
 
 use std::net::Ipv4Addr;
 
@@ -23,7 +22,6 @@ pub(crate) use network::PREFIX_LENGTHS;
 pub use network::{InterfaceAddress, Network, address, client_network, interface, network};
 pub use schedule::{ScheduleFields, is_cron_schedule, schedule};
 use serde::{Serialize, Serializer};
-pub(crate) use ups::ups_name;
 
 use super::address::is_placeholder;
 use super::shown::escape_invisible;
@@ -41,8 +39,19 @@ pub fn accept_if(is_valid: bool, value: &str, wanted: &str) -> Validated<String>
     }
 }
 
+/// Whether `text` has only ASCII letters, digits and the characters of `punctuation`.
+pub fn is_made_of(text: &str, punctuation: &str) -> bool {
+    text.chars()
+        .all(|c| c.is_ascii_alphanumeric() || punctuation.contains(c))
+}
+
+/// As [`is_made_of`], without capital letters.
+pub fn is_lower_case_of(text: &str, punctuation: &str) -> bool {
+    is_made_of(text, punctuation) && !text.contains(|c: char| c.is_ascii_uppercase())
+}
+
 /// Parses a number made of digits only. Rust's own parser also accepts a sign.
-fn parse_digits<T: std::str::FromStr>(text: &str) -> Option<T> {
+pub fn parse_digits<T: std::str::FromStr>(text: &str) -> Option<T> {
     if text.chars().all(|c| c.is_ascii_digit()) {
         text.parse().ok()
     } else {
@@ -54,9 +63,7 @@ fn parse_digits<T: std::str::FromStr>(text: &str) -> Option<T> {
 pub(crate) fn is_proxmox_id(text: &str) -> bool {
     (2..=60).contains(&text.len())
         && text.starts_with(|c: char| c.is_ascii_alphabetic())
-        && text
-            .chars()
-            .all(|c| c.is_ascii_alphanumeric() || "-._".contains(c))
+        && is_made_of(text, "-._")
 }
 
 /// Visible text on one line. Surrounding spaces are refused, because the value would never match.
@@ -178,11 +185,9 @@ pub(super) fn serialize_host<'u, S: Serializer>(
 /// A URL without its path, user and password, any of which may be secret.
 pub fn redacted_url(url: &str) -> String {
     let (scheme, rest) = url.split_once("://").unwrap_or_default();
-    let host = rest.split(['/', '?', '#']).next().unwrap_or_default();
-    format!(
-        "{scheme}://{}/...",
-        host.rsplit('@').next().unwrap_or_default()
-    )
+    let authority = rest.split(['/', '?', '#']).next().unwrap_or_default();
+    let host = authority.rsplit('@').next().unwrap_or_default();
+    format!("{scheme}://{host}/...")
 }
 
 /// `FIRST..LAST` between `min` and 254.
@@ -200,9 +205,7 @@ pub(crate) fn octet_range(min: u8) -> impl Fn(&str) -> Validated<(u8, u8)> {
 /// One label of a host name: letters, digits, inner hyphens, at most 63 (docs/dev/facts.md 9).
 pub fn dns_label(text: &str) -> Validated<String> {
     let is_valid = (1..=63).contains(&text.len())
-        && text
-            .chars()
-            .all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-')
+        && is_lower_case_of(text, "-")
         && !text.starts_with('-')
         && !text.ends_with('-');
     accept_if(
@@ -277,11 +280,24 @@ pub fn is_local_mail(text: &str) -> bool {
 }
 
 fn mail_with_domain(text: &str, is_domain: fn(&str) -> bool) -> Validated<String> {
-    let is_legal = |c: char| c.is_ascii_alphanumeric() || "._+-".contains(c);
     let is_valid = text.split_once('@').is_some_and(|(user, domain)| {
-        !user.is_empty() && user.chars().all(is_legal) && is_domain(&domain.to_ascii_lowercase())
+        !user.is_empty() && is_made_of(user, "._+-") && is_domain(&domain.to_ascii_lowercase())
     });
     accept_if(is_valid, text, "a mail address such as admin@example.com")
+}
+
+/// A UPS as the clients of NUT (Network UPS Tools) take it: `NAME[@HOST[:PORT]]`. The name becomes
+/// an argument of `upsc`, so it must not look like an option.
+pub(crate) fn ups_name(text: &str) -> Validated<String> {
+    let (name, server) = text.split_once('@').unwrap_or((text, "localhost"));
+    let (server, port) = server.split_once(':').unwrap_or((server, "3493"));
+
+    let is_valid = name.starts_with(|c: char| c.is_ascii_alphanumeric())
+        && is_made_of(name, "._-")
+        && (host(server).is_ok() || host_label(server).is_ok())
+        && parse_digits::<u16>(port).is_some_and(|port| port != 0);
+    let wanted = "a UPS as NUT names it, NAME or NAME@HOST or NAME@HOST:PORT, such as ups@10.0.0.9";
+    accept_if(is_valid, text, wanted)
 }
 
 /// A time server by address or by name.
@@ -295,12 +311,7 @@ pub fn timezone(text: &str) -> Validated<String> {
         return Ok(UTC.to_owned());
     }
 
-    let is_word = |part: &str| {
-        !part.is_empty()
-            && part
-                .chars()
-                .all(|c| c.is_ascii_alphanumeric() || "_+-".contains(c))
-    };
+    let is_word = |part: &str| !part.is_empty() && is_made_of(part, "_+-");
     let is_valid = text.split('/').count() >= 2 && text.split('/').all(is_word);
     accept_if(
         is_valid,
@@ -354,7 +365,7 @@ pub fn vrrp_password(text: &str) -> Validated<String> {
 /// The name of a cluster: at most 15 characters (cman).
 pub fn cluster_name(text: &str) -> Validated<String> {
     let is_valid = (1..=15).contains(&text.len())
-        && text.chars().all(|c| c.is_ascii_alphanumeric() || c == '-')
+        && is_made_of(text, "-")
         && !text.starts_with('-')
         && !text.ends_with('-');
     accept_if(
@@ -377,11 +388,8 @@ pub fn position(text: &str) -> Validated<(u8, u8)> {
 /// One word out of `words`.
 pub fn one_of(words: &'static [&'static str]) -> impl Fn(&str) -> Validated<String> {
     move |text| {
-        if words.contains(&text) {
-            Ok(text.to_owned())
-        } else {
-            Err(format!("one of: {}", words.join(", ")))
-        }
+        let wanted = format!("one of: {}", words.join(", "));
+        accept_if(words.contains(&text), text, &wanted)
     }
 }
 

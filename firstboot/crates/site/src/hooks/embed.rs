@@ -6,12 +6,13 @@ use std::fmt;
 use std::io::ErrorKind;
 use std::path::Path;
 
-use anyhow::{Context, Result, anyhow};
+use anyhow::{Context, Result};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use toml_edit::{DocumentMut, Item};
+use toml_edit::Item;
 
 use super::Hook;
+use crate::document::parse_for_editing;
 use crate::findings::Findings;
 use crate::source;
 use crate::values::Validated;
@@ -68,10 +69,8 @@ pub(crate) fn read_files(site_path: &Path, hooks: &mut [Hook], findings: &Findin
         // A path that already has a finding is empty.
         for path in hook.paths().filter(|path| !path.is_empty()) {
             let is_script = *path == hook.script;
-            let key = format!(
-                "hook[{index}].{}",
-                if is_script { "script" } else { "files" }
-            );
+            let name = if is_script { "script" } else { "files" };
+            let key = format!("hook[{index}].{name}");
             let report = |problem: &str, fix: &str| {
                 findings.report_problem(&key, format!("{path:?} {problem}"), fix);
             };
@@ -90,12 +89,10 @@ pub(crate) fn read_files(site_path: &Path, hooks: &mut [Hook], findings: &Findin
 
             total_bytes += bytes.len();
             if total_bytes > MAX_EMBEDDED_BYTES {
-                report(
-                    &format!("brings the files of all hooks to {total_bytes} bytes"),
-                    &format!(
-                        "the limit is {MAX_EMBEDDED_BYTES}, so put large files into a package"
-                    ),
-                );
+                let problem = format!("brings the files of all hooks to {total_bytes} bytes");
+                let fix =
+                    format!("the limit is {MAX_EMBEDDED_BYTES}, so put large files into a package");
+                report(&problem, &fix);
             } else if is_script && let Err((problem, fix)) = check_script(&bytes) {
                 report(problem, fix);
             } else if is_script && let Some(line) = first_windows_line(&bytes) {
@@ -150,10 +147,7 @@ pub(crate) fn into_text(text: String, hooks: &[Hook]) -> Result<String> {
         return Ok(text);
     }
 
-    // The whole error would show the broken line, which may hold a secret.
-    let mut document = text
-        .parse::<DocumentMut>()
-        .map_err(|error| anyhow!("embedding the hooks' files: {}", error.message()))?;
+    let mut document = parse_for_editing(&text).context("embedding the hooks' files")?;
     let tables = document
         .get_mut("hook")
         .and_then(Item::as_array_of_tables_mut)

@@ -133,8 +133,7 @@ fn read_hook(section: &TableReader) -> Hook {
 /// A path that stays below its directory, both on the workstation and on a node.
 fn relative_path(text: &str) -> Validated<String> {
     let path = text.strip_prefix("./").unwrap_or(text);
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "._-/".contains(c);
-    let is_valid =
-        path.chars().all(is_plain) && path.split('/').all(|name| values::file_name(name).is_ok());
+    let is_valid = values::is_made_of(path, "._-/")
+        && path.split('/').all(|name| values::file_name(name).is_ok());
     values::accept_if(is_valid, path, WANTED_PATH)
 }

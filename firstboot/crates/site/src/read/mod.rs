@@ -11,7 +11,6 @@ mod servers;
 
 pub(crate) use general::{SecretsFile, declare_secrets_file, secrets_file};
 pub(crate) use network::{BOND_MODES, MAX_MTU_BYTES, VLAN_IDS, node_network};
-use toml_edit::Table;
 
 use crate::findings::Findings;
 use crate::reader::TableReader;
@@ -26,23 +25,15 @@ use crate::{
 /// The site of an empty file, for a simulation. It lacks the keys that have no default, such as the
 /// secrets.
 pub fn defaults() -> Site {
-    site(
-        &TableReader::root(&Table::new(), &Findings::new("", "")),
-        None,
-    )
+    site(&TableReader::empty(&Findings::new("", ""), None), None)
 }
 
 /// Reads the whole site file, taking the secrets from `secrets_file` if there is one.
 pub(super) fn site(root: &TableReader, secrets_file: Option<&SecretsFile>) -> Site {
     match root.number("schema", 0..=99) {
         Some(1) => {}
-        Some(other) => root.report(
-            "schema",
-            other.to_string(),
-            "1, the only one that this version knows",
-        ),
-        None if root.has("schema") => {}
-        None => root.report_missing("schema", "schema = 1 in the first line"),
+        Some(other) => root.report("schema", other, "1, the only one that this version knows"),
+        None => root.require("schema", "schema = 1 in the first line"),
     }
 
     let (site, secrets) = root.read_section("site", |it| general::general(it, secrets_file));

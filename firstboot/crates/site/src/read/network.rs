@@ -141,11 +141,8 @@ pub(super) fn enrol(section: &TableReader) -> EnrolConfig {
         .means("TCP port of the enrolment service")
         .number_or(7322, 1..=65535);
     if RESERVED_TCP_PORTS.contains(&port) {
-        section.report(
-            "port",
-            port.to_string(),
-            "a port that no other service of a node uses, such as 7322",
-        );
+        let wanted = "a port that no other service of a node uses, such as 7322";
+        section.report("port", port, wanted);
     }
     EnrolConfig { mode, port }
 }

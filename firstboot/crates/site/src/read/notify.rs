@@ -39,7 +39,7 @@ pub(super) fn notify(section: &TableReader, secrets_file: Option<&SecretsFile>) 
     if relay_port == IMPLICIT_TLS_PORT {
         section.report(
             "relay_port",
-            relay_port.to_string(),
+            relay_port,
             "587 with relay_tls = \"required\": the nodes use STARTTLS, which port 465 does not \
              accept",
         );

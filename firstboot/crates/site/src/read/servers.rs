@@ -115,9 +115,8 @@ pub(super) fn install(section: &TableReader) -> InstallConfig {
     let wanted = "true, once you have read and accepted the licence of Proxmox VE";
     if accepted == Some(false) {
         section.report("accept_eula", "false", wanted);
-    } else if !section.has("accept_eula") {
-        section.report_missing("accept_eula", wanted);
     }
+    section.require("accept_eula", wanted);
 
     // Proxmox's installer accepts only whole GiB (docs/dev/facts.md 2).
     let sizes = [
@@ -214,11 +213,7 @@ fn disk_filter(section: &TableReader, effect: Effect) -> DiskFilter {
     if let (Some(min), Some(max)) = (filter.min_gib, filter.max_gib)
         && min > max
     {
-        section.report(
-            "max_gib",
-            max.to_string(),
-            format!("at least min_gib, which is {min}"),
-        );
+        section.report("max_gib", max, format!("at least min_gib, which is {min}"));
     }
     filter
 }
@@ -314,9 +309,7 @@ pub(super) fn nas(section: &TableReader, rack: &str) -> NasConfig {
         address = address.or_else(|| Some(NasConfig::address_of(at)));
     } else if !section.has("position") {
         for key in ["name", "address"] {
-            if !section.has(key) {
-                section.report_missing(key, "this key, or a position from which it follows");
-            }
+            section.require(key, "this key, or a position from which it follows");
         }
     }
 

@@ -145,12 +145,9 @@ impl SecretFilter {
 
     /// The windows of a line that are part of a secret.
     fn known_secret_ranges(&self, line: &[u8]) -> impl Iterator<Item = Range<usize>> {
-        let halves = line
-            .as_chunks::<HALF_WINDOW_SIZE>()
-            .0
-            .iter()
-            .enumerate()
-            .filter(|(_, half)| self.half_windows.contains(*half));
+        let (halves, _) = line.as_chunks::<HALF_WINDOW_SIZE>();
+        let halves = halves.iter().enumerate();
+        let halves = halves.filter(|(_, half)| self.half_windows.contains(*half));
         // The windows in which this is the first aligned half window.
         let starts = halves.flat_map(|(index, _)| {
             (index * HALF_WINDOW_SIZE).saturating_sub(HALF_WINDOW_SIZE - 1)
@@ -192,7 +189,7 @@ impl SecretFilter {
             offset += count as u64;
             let clean = if line.last() != Some(&b'\n') && count == MAX_LINE_LENGTH {
                 pem.scan_line(&line);
-                offset += skip_rest_of_line(&mut from)?;
+                offset += from.skip_until(b'\n').context("reading it")? as u64;
                 format!("{REDACTED}, a line of more than {MAX_LINE_LENGTH} bytes\n").into_bytes()
             } else {
                 self.redact_line(&line, &mut pem)
@@ -244,22 +241,6 @@ fn spellings_of(secret: &[u8]) -> Vec<Vec<u8>> {
     let slashes = String::from_utf8_lossy(secret).replace('/', "\\/");
     forms.push(slashes.into_bytes());
     forms
-}
-
-/// Skips the rest of a line and returns how many bytes that were.
-fn skip_rest_of_line(from: &mut impl BufRead) -> Result<u64> {
-    let mut skipped = 0;
-    loop {
-        let chunk = from.fill_buf().context("reading it")?;
-        let end = chunk.iter().position(|byte| *byte == b'\n');
-        let count = end.map_or(chunk.len(), |end| end + 1);
-        let is_over = end.is_some() || chunk.is_empty();
-        from.consume(count);
-        skipped += count as u64;
-        if is_over {
-            return Ok(skipped);
-        }
-    }
 }
 
 /// `bytes` in hexadecimal and in base64. Base64 depends on the position in a longer text, so there

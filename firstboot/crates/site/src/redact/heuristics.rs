@@ -33,37 +33,37 @@ pub(crate) fn password_hashes(line: &[u8]) -> Vec<Range<usize>> {
     let is_hash_byte = |byte: u8| byte.is_ascii_alphanumeric() || b"./$=,+\\".contains(&byte);
     let mut hidden = Vec::new();
     let mut position = 0;
-    while let Some(dollar_at) = line[position..]
-        .iter()
-        .position(|byte| *byte == b'$')
-        .map(|dollar| position + dollar)
-    {
-        let id_length = line[dollar_at + 1..]
-            .iter()
-            .take_while(|byte| byte.is_ascii_alphanumeric())
-            .count();
-        let rest = &line[dollar_at + 1 + id_length..];
+    loop {
+        let dollar_at = skip_while(line, position, |byte| byte != b'$');
+        if dollar_at == line.len() {
+            return hidden;
+        }
+
         position = dollar_at + 1;
-        if (1..=8).contains(&id_length) && (rest.starts_with(b"$") || rest.starts_with(b"\\$")) {
-            let length = rest.iter().take_while(|byte| is_hash_byte(**byte)).count();
-            if length >= MIN_HASH_LENGTH {
-                position = dollar_at + 1 + id_length + length;
-                hidden.push(dollar_at..position);
+        let id_end = skip_while(line, position, |byte| byte.is_ascii_alphanumeric());
+        let rest = &line[id_end..];
+        if (1..=8).contains(&(id_end - position))
+            && (rest.starts_with(b"$") || rest.starts_with(b"\\$"))
+        {
+            let end = skip_while(line, id_end, is_hash_byte);
+            if end - id_end >= MIN_HASH_LENGTH {
+                hidden.push(dollar_at..end);
+                position = end;
             }
         }
     }
-    hidden
+}
+
+/// The position of the first byte from `from` on that is not skipped, or the end of the line.
+fn skip_while(line: &[u8], from: usize, is_skipped: impl Fn(u8) -> bool) -> usize {
+    let skipped = line[from..].iter().take_while(|byte| is_skipped(**byte));
+    from + skipped.count()
 }
 
 /// The user name and password in a URL whose authority begins at `start`.
 pub(crate) fn url_credentials(line: &[u8], start: usize) -> Option<Range<usize>> {
-    let authority_length = line[start..]
-        .iter()
-        .take_while(|byte| !b"/ \t\"'<>".contains(byte))
-        .count();
-    let credentials_length = line[start..start + authority_length]
-        .iter()
-        .rposition(|byte| *byte == b'@')?;
+    let end = skip_while(line, start, |byte| !b"/ \t\"'<>".contains(&byte));
+    let credentials_length = line[start..end].iter().rposition(|byte| *byte == b'@')?;
     Some(start..start + credentials_length)
 }
 
@@ -81,14 +81,8 @@ pub(crate) fn value_after_keyword(
         .take_while(|byte| is_key_byte(**byte));
     let is_option = key_before.last() == Some(&b'-');
     let blank_is_enough = is_option || keyword == "auth_pass";
-    let skip = |from: usize, is_skipped: &dyn Fn(u8) -> bool| {
-        from + line[from..]
-            .iter()
-            .take_while(|byte| is_skipped(**byte))
-            .count()
-    };
 
-    let key_end = skip(keyword_end, &is_key_byte);
+    let key_end = skip_while(line, keyword_end, is_key_byte);
     // `passive`, `passed` and corosync's `token_coefficient` are no secrets.
     if matches!(keyword, "pass" | "token") && key_end > keyword_end {
         return None;
@@ -98,7 +92,7 @@ pub(crate) fn value_after_keyword(
         return None;
     }
 
-    let sign_at = skip(key_end, &|byte| b"\"'\\ \t".contains(&byte));
+    let sign_at = skip_while(line, key_end, |byte| b"\"'\\ \t".contains(&byte));
     let has_sign = line.get(sign_at).is_some_and(|byte| b"=:".contains(byte));
     // One of our own messages, "KEY: found ...", which never quote a secret.
     if line[key_end..].starts_with(b": found ") {
@@ -113,16 +107,16 @@ pub(crate) fn value_after_keyword(
         sign_at + 1
     } else {
         // A quote that closes the key does not open the value.
-        skip(key_end, &|byte| b"\"'\\".contains(&byte))
+        skip_while(line, key_end, |byte| b"\"'\\".contains(&byte))
     };
-    let begin = skip(after_key, &|byte| b" \t\\".contains(&byte));
+    let begin = skip_while(line, after_key, |byte| b" \t\\".contains(&byte));
     let end = match line.get(begin) {
-        Some(quote @ (b'"' | b'\'')) => skip(begin + 1, &|byte| byte != *quote),
+        Some(quote @ (b'"' | b'\'')) => skip_while(line, begin + 1, |byte| byte != *quote),
         // The value of this header is a scheme, a blank and the secret.
-        _ if keyword == "authorization" => skip(begin, &|byte| !b"\"'".contains(&byte)),
+        _ if keyword == "authorization" => skip_while(line, begin, |byte| !b"\"'".contains(&byte)),
         // A password in a command line may have any punctuation.
-        _ if is_option && !has_sign => skip(begin, &|byte| !b" \t".contains(&byte)),
-        _ => skip(begin, &|byte| !b" \t,;<>&\"'".contains(&byte)),
+        _ if is_option && !has_sign => skip_while(line, begin, |byte| !b" \t".contains(&byte)),
+        _ => skip_while(line, begin, |byte| !b" \t,;<>&\"'".contains(&byte)),
     };
 
     // corosync's `token` is a number of milliseconds.

@@ -5,12 +5,13 @@ mod heuristics;
 
 use std::ops::Range;
 
-use anyhow::{Result, anyhow};
-use toml_edit::{DocumentMut, TableLike, Value};
+use anyhow::Result;
+use toml_edit::{TableLike, Value};
 
 use self::filter::MIN_SECRET_LENGTH;
 pub use self::filter::SecretFilter;
 use crate::Site;
+use crate::document::parse_for_editing;
 use crate::schema::SITE_KEYS;
 use crate::secrets::SecretValues;
 
@@ -54,10 +55,7 @@ pub fn secret_part_of_url(url: &str) -> Option<String> {
 
 /// The text of a site file without its secrets, including those in comments.
 pub fn without_secrets(text: &str) -> Result<String> {
-    // The full error would quote a line, which may hold a secret.
-    let mut document: DocumentMut = text
-        .parse()
-        .map_err(|error: toml_edit::TomlError| anyhow!("{}", error.message()))?;
+    let mut document = parse_for_editing(text)?;
     redact_values(document.as_table_mut());
 
     // Any remaining secrets are in comments.

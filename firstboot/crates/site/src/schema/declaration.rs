@@ -127,9 +127,7 @@ impl Declaration<'_> {
         wanted: &str,
         accept: impl Fn(&str) -> Validated<T>,
     ) -> Option<T> {
-        if !self.section.has(self.name) {
-            self.section.report_missing(self.name, wanted);
-        }
+        self.section.require(self.name, wanted);
         self.text(accept)
     }
 
@@ -185,7 +183,7 @@ impl Declaration<'_> {
 
     pub(crate) fn number<T: TryFrom<i64>>(self, range: RangeInclusive<i64>) -> Option<T> {
         self.record(None);
-        self.given_number(range)
+        self.section.number_as(self.name, range)
     }
 
     pub(crate) fn number_or<T: TryFrom<i64> + Display>(
@@ -194,7 +192,7 @@ impl Declaration<'_> {
         range: RangeInclusive<i64>,
     ) -> T {
         self.record(Some(default.to_string()));
-        self.given_number(range).unwrap_or(default)
+        self.section.number_or(self.name, default, range)
     }
 
     /// `None` for each of the `words`, of which the last is the default.
@@ -222,11 +220,7 @@ impl Declaration<'_> {
 
     pub(crate) fn flag_or(self, default: bool) -> bool {
         self.record(Some(default.to_string()));
-        self.section.flag(self.name).unwrap_or(default)
-    }
-
-    fn given_number<T: TryFrom<i64>>(&self, range: RangeInclusive<i64>) -> Option<T> {
-        self.section.number(self.name, range)?.try_into().ok()
+        self.section.flag_or(self.name, default)
     }
 
     fn given_list<T>(&self, accept: impl Fn(&str) -> Validated<T>) -> Option<Vec<T>> {

@@ -19,7 +19,8 @@ use crate::reader::TableReader;
 /// empty file finds them all. No reader may use this list: it would wait for itself.
 pub static SITE_KEYS: LazyLock<Vec<SiteKey>> = LazyLock::new(|| {
     let keys = RefCell::default();
-    read::site(&TableReader::listing(&keys, &Findings::new("", "")), None);
+    let findings = Findings::new("", "");
+    read::site(&TableReader::empty(&findings, Some(&keys)), None);
     keys.into_inner()
 });
 

@@ -3,7 +3,7 @@
 mod options;
 mod types;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 pub(crate) use options::retention;
 use serde::Serialize;
@@ -89,18 +89,14 @@ pub(crate) fn read(section: &TableReader) -> StorageConfig {
         return storage;
     };
 
-    for name in kind.required_options().filter(|name| !section.has(name)) {
-        section.report_missing(
-            name,
-            &format!("a value, which the type {} needs", kind.name),
-        );
+    let wanted = format!("a value, which the type {} needs", kind.name);
+    for name in kind.required_options() {
+        section.require(name, &wanted);
     }
-    let mut names: Vec<&str> = types::all_types()
+    let names: BTreeSet<&str> = types::all_types()
         .filter(|it| it.name == kind.name)
         .flat_map(StorageType::options)
         .collect();
-    names.sort_unstable();
-    names.dedup();
     for name in names {
         if let Some(value) = options::read(section, kind, name) {
             storage.options.insert(name.to_owned(), value);
@@ -170,14 +166,11 @@ pub(crate) fn storage_name(text: &str) -> Validated<String> {
 }
 
 fn storage_type(text: &str) -> Validated<&'static StorageType> {
-    types::all_types()
-        .find(|it| it.name == text)
-        .ok_or_else(|| {
-            let mut names: Vec<&str> = types::all_types().map(|it| it.name).collect();
-            names.sort_unstable();
-            names.dedup();
-            format!("one of: {} (cifs is SMB)", names.join(", "))
-        })
+    let found = types::all_types().find(|it| it.name == text);
+    found.ok_or_else(|| {
+        let names: BTreeSet<&str> = types::all_types().map(|it| it.name).collect();
+        format!("one of: {} (cifs is SMB)", Vec::from_iter(names).join(", "))
+    })
 }
 
 /// `pvesm` changes the encoding of other characters.
@@ -190,10 +183,7 @@ fn password(text: &str) -> Validated<String> {
 }
 
 fn keyring(text: &str) -> Validated<String> {
-    let is_key = text
-        .trim_end()
-        .chars()
-        .all(|c| c.is_ascii_alphanumeric() || "+/=".contains(c));
+    let is_key = values::is_made_of(text.trim_end(), "+/=");
     accept_if(
         is_key || text.starts_with("[client."),
         text,

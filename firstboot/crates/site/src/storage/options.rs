@@ -105,9 +105,8 @@ fn path(text: &str) -> Validated<String> {
 }
 
 fn fingerprint(text: &str) -> Validated<String> {
-    let is_byte = |part: &str| part.len() == 2 && part.chars().all(|c| c.is_ascii_hexdigit());
     accept_if(
-        text.split(':').count() == 32 && text.split(':').all(is_byte),
+        values::certificate_fingerprint(text).is_ok(),
         text,
         "32 pairs of hexadecimal digits with colons, as `proxmox-backup-manager cert info` shows them",
     )

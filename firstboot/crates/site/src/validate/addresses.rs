@@ -40,7 +40,7 @@ impl SiteValidator<'_> {
                     "an address"
                 };
                 let wanted = format!("{what} inside network.lan, {}", net.lan);
-                self.findings.report(&path, address.to_string(), wanted);
+                self.findings.report(&path, address, wanted);
             } else if let Some(other) = taken.get(&address) {
                 self.findings.report_problem(
                     &path,
@@ -107,7 +107,7 @@ impl SiteValidator<'_> {
             if !follows_plan && !self.findings.has_error(&path) && lan.has_host_address(address) {
                 let wanted =
                     "10.253.ROW.POSITION with rows 1 to 5 and positions 1 to 99 (in this LAN)";
-                self.findings.report(&path, address.to_string(), wanted);
+                self.findings.report(&path, address, wanted);
             }
         }
     }
@@ -115,15 +115,13 @@ impl SiteValidator<'_> {
     /// All other addresses lie outside the node pool.
     pub(super) fn check_pool(&self) {
         let net = &self.site.network;
-        if [
+        let keys = [
             "nodes.addresses",
             "nodes.rows",
             "nodes.positions",
             "network.founder",
-        ]
-        .iter()
-        .any(|key| self.findings.has_error(key))
-        {
+        ];
+        if self.findings.has_any_error(&keys) {
             return;
         }
 
@@ -137,11 +135,9 @@ impl SiteValidator<'_> {
             others.push(("network.founder".to_owned(), net.founder));
             "an address outside nodes.rows and nodes.positions, or a pool without it"
         };
-        others.extend(
-            self.external_hosts()
-                .into_iter()
-                .map(|host| (host.key.to_owned(), host.address)),
-        );
+        for host in self.external_hosts() {
+            others.push((host.key.to_owned(), host.address));
+        }
         others.extend(self.storage_addresses());
 
         for (path, address) in others {
@@ -157,26 +153,14 @@ impl SiteValidator<'_> {
         let net = &self.site.network;
         let address_key = "network.wan_address";
         let gateway_key = "network.wan_gateway";
-        if self.findings.has_error(address_key) || self.findings.has_error(gateway_key) {
+        if self.findings.has_any_error(&[address_key, gateway_key]) {
             return;
         }
 
         match (net.wan_address, net.wan_gateway) {
             (None, None) => {}
-            (Some(_), None) => {
-                self.findings.report_problem(
-                    address_key,
-                    "it needs wan_gateway",
-                    "set both or neither",
-                );
-            }
-            (None, Some(_)) => {
-                self.findings.report_problem(
-                    gateway_key,
-                    "it needs wan_address",
-                    "set both or neither",
-                );
-            }
+            (Some(_), None) => self.report_half_of_pair(address_key, "it needs wan_gateway"),
+            (None, Some(_)) => self.report_half_of_pair(gateway_key, "it needs wan_address"),
             (Some(wan), Some(router)) => {
                 if wan.network.overlaps(&net.lan) && !self.findings.has_error("network.lan") {
                     let found = format!("{}, a part of network.lan", wan.address);
@@ -185,8 +169,7 @@ impl SiteValidator<'_> {
                 }
                 if !wan.network.has_host_address(router) || router == wan.address {
                     let wanted = format!("another address inside {}", wan.network);
-                    self.findings
-                        .report(gateway_key, router.to_string(), wanted);
+                    self.findings.report(gateway_key, router, wanted);
                 }
             }
         }
@@ -208,11 +191,8 @@ impl SiteValidator<'_> {
             add("network.dns", *address, "a name server that is no node");
         }
         if let Some(address) = net.witness {
-            add(
-                "network.witness",
-                address,
-                "an address of a machine that is no node",
-            );
+            let wanted = "an address of a machine that is no node";
+            add("network.witness", address, wanted);
         }
         if let Some(address) = net.qdevice {
             add("network.qdevice", address, "a host outside the cluster");
@@ -231,10 +211,9 @@ impl SiteValidator<'_> {
             ("network.vip".to_owned(), net.vip),
             ("network.founder".to_owned(), net.founder),
         ];
-        nodes.extend(
-            net.wan_address
-                .map(|wan| ("network.wan_address".to_owned(), wan.address)),
-        );
+        if let Some(wan) = net.wan_address {
+            nodes.push(("network.wan_address".to_owned(), wan.address));
+        }
         nodes.extend(self.machine_addresses());
 
         // Decide this first: a finding for one name server must not hide those for the others.
@@ -242,12 +221,8 @@ impl SiteValidator<'_> {
         let mut hosts = self.external_hosts();
         hosts.retain(|host| !self.findings.has_error(host.key));
 
-        for ExternalHost {
-            key,
-            address,
-            wanted,
-        } in hosts
-        {
+        for host in hosts {
+            let address = host.address;
             let owner = nodes
                 .iter()
                 .find(|(path, own)| *own == address && !self.findings.has_error(path));
@@ -257,10 +232,10 @@ impl SiteValidator<'_> {
                 .any(|network| network.contains(address) && !network.has_host_address(address));
             if let Some((path, _)) = owner {
                 let found = format!("{address}, which {} has", self.describe_key(path));
-                self.findings.report(key, found, wanted);
+                self.findings.report(host.key, found, host.wanted);
             } else if is_network_or_broadcast {
                 let found = format!("{address}, which stands for a whole network");
-                self.findings.report(key, found, wanted);
+                self.findings.report(host.key, found, host.wanted);
             }
         }
 
@@ -286,26 +261,21 @@ impl SiteValidator<'_> {
             "nodes",
             "moosefs.networks",
         ];
-        if keys.iter().any(|key| self.findings.has_error(key)) {
+        if self.findings.has_any_error(&keys) {
             return;
         }
 
         let nodes = &self.site.nodes;
         let ends = [nodes.positions.0, nodes.positions.1];
-        let pool = (nodes.rows.0..=nodes.rows.1)
-            .flat_map(|row| ends.map(|pos| self.site.address_of((row, pos))));
-        let machines = self
-            .machine_addresses()
-            .into_iter()
-            .map(|(_, address)| address);
-        let mut addresses = std::iter::once(self.site.network.founder)
-            .chain(pool)
-            .chain(machines);
+        let mut addresses = vec![self.site.network.founder];
+        for row in nodes.rows.0..=nodes.rows.1 {
+            addresses.extend(ends.map(|pos| self.site.address_of((row, pos))));
+        }
+        addresses.extend(self.machine_addresses().iter().map(|(_, address)| address));
 
         let networks = &self.site.moosefs.networks;
-        if let Some(excluded) =
-            addresses.find(|node| !networks.iter().any(|network| network.contains(*node)))
-        {
+        let is_admitted = |node| networks.iter().any(|network| network.contains(node));
+        if let Some(excluded) = addresses.into_iter().find(|node| !is_admitted(*node)) {
             self.findings.report_problem(
                 "moosefs.networks",
                 format!("no network contains {excluded}"),

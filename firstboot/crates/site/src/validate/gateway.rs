@@ -45,11 +45,9 @@ impl SiteValidator<'_> {
 
         if gateway.wan_network().overlaps(&Network::DEFAULT_LAN) {
             let found = format!("{}, a part of 10.0.0.0/8", gateway.proxmox_address);
-            self.findings.report(
-                "gateway.proxmox_address",
-                found,
-                "an address of the upstream network",
-            );
+            let wanted = "an address of the upstream network";
+            self.findings
+                .report("gateway.proxmox_address", found, wanted);
         } else if !self.findings.has_error("gateway.netmask") {
             self.check_gateway_wan_addresses(gateway);
         }
@@ -87,17 +85,11 @@ impl SiteValidator<'_> {
                     "an address in the network of {}, or gateway.gateway too",
                     gateway.gateway
                 );
-                return self.findings.report(
-                    "gateway.proxmox_address",
-                    gateway.proxmox_address.to_string(),
-                    wanted,
-                );
+                let key = "gateway.proxmox_address";
+                return self.findings.report(key, gateway.proxmox_address, wanted);
             }
-            self.findings.report(
-                "gateway.gateway",
-                gateway.gateway.to_string(),
-                &wanted_inside,
-            );
+            self.findings
+                .report("gateway.gateway", gateway.gateway, &wanted_inside);
         }
 
         let mut taken = BTreeMap::from([(gateway.gateway, "the upstream router")]);
@@ -109,22 +101,14 @@ impl SiteValidator<'_> {
         taken.extend(net.qdevice.map(|qdevice| (qdevice, "network.qdevice")));
 
         let mut claims = vec![("gateway.proxmox_address", gateway.proxmox_address)];
-        claims.extend(
-            gateway
-                .nas_address
-                .map(|address| ("gateway.nas_address", address)),
-        );
-        claims.extend(
-            gateway
-                .vm_addresses
-                .iter()
-                .map(|address| ("gateway.vm_addresses", *address)),
-        );
+        claims.extend(gateway.nas_address.map(|nas| ("gateway.nas_address", nas)));
+        for address in &gateway.vm_addresses {
+            claims.push(("gateway.vm_addresses", *address));
+        }
 
         for (key, address) in claims {
             if !wan_network.has_host_address(address) {
-                self.findings
-                    .report(key, address.to_string(), &wanted_inside);
+                self.findings.report(key, address, &wanted_inside);
             } else if let Some(other) = taken.insert(address, key) {
                 self.findings.report_problem(
                     key,

@@ -90,11 +90,8 @@ impl LanFitter<'_> {
             // Most routers have the first or the last address, so suggest neither for another host.
             self.reserved
                 .extend([self.site.network.gateway, first_host, last_host]);
-            self.defer_finding(
-                "network.gateway",
-                original.gateway,
-                format!("the router's address {inside}"),
-            );
+            let wanted = format!("the router's address {inside}");
+            self.defer_finding("network.gateway", original.gateway, wanted);
         }
         if moves_founder {
             self.site.network.founder = self.free_addresses().next()?;
@@ -185,7 +182,7 @@ impl LanFitter<'_> {
             return Some(());
         };
         let has_range = self.findings.is_set("nodes.addresses");
-        if has_range || keys.iter().any(|key| self.findings.has_error(key)) {
+        if has_range || self.findings.has_any_error(&keys) {
             return Some(());
         }
 

@@ -67,10 +67,7 @@ impl SiteValidator<'_> {
     fn check_entries(&self) {
         let mut seen: BTreeMap<&str, String> = BTreeMap::new();
         for (path, machine) in self.entries_with_path() {
-            for (key, value) in [
-                ("mac", machine.mac.as_deref()),
-                ("serial", machine.serial.as_deref()),
-            ] {
+            for (key, value) in [("mac", &machine.mac), ("serial", &machine.serial)] {
                 let Some(value) = value else { continue };
                 let previous = seen.insert(value, path.clone());
                 if previous.is_some_and(|other| other != path) {
@@ -93,7 +90,7 @@ impl SiteValidator<'_> {
                     format!("an address beside {founder}, or position too")
                 };
                 self.findings
-                    .report(&format!("{path}.address"), address.to_string(), wanted);
+                    .report(&format!("{path}.address"), address, wanted);
             }
         }
     }
@@ -105,21 +102,13 @@ impl SiteValidator<'_> {
             .map(|(path, machine)| (format!("{path}.mac"), &machine.mac));
         let founder = ("role.founder.mac".to_owned(), &self.site.role.founder_mac);
 
+        let excluded = &self.site.network.ports.except;
         for (path, mac) in machines.chain([founder]) {
             let Some(mac) = mac else { continue };
-            if self
-                .site
-                .network
-                .ports
-                .except
-                .contains(&NicSelector::Mac(mac.clone()))
-            {
+            if excluded.contains(&NicSelector::Mac(mac.clone())) {
                 let found = format!("{mac}, which network.ports.except takes out");
-                self.findings.report(
-                    &path,
-                    found,
-                    "a NIC that the server uses, or its serial number",
-                );
+                let wanted = "a NIC that the server uses, or its serial number";
+                self.findings.report(&path, found, wanted);
             }
         }
     }
@@ -156,31 +145,28 @@ impl SiteValidator<'_> {
 
     /// The system disk has room for a system.
     fn check_disk_sizes(&self) {
-        let size = |name: &str| {
-            let sizes = &self.site.install.sizes;
-            sizes
-                .iter()
-                .find_map(|(other, gib)| (other == name).then_some(*gib))
-        };
+        let size = |name| self.site.install.size_gib(name);
 
         let taken = size("swapsize").unwrap_or(0) + size("minfree").unwrap_or(0);
         if let Some(hdsize) = size("hdsize").filter(|hdsize| *hdsize <= taken) {
             let wanted = format!("more than swapsize and minfree take together, which is {taken}");
-            self.findings
-                .report("install.hdsize", hdsize.to_string(), wanted);
+            self.findings.report("install.hdsize", hdsize, wanted);
         }
+    }
+
+    /// Reports one of two keys that work only together.
+    fn report_half_of_pair(&self, path: &str, problem: &str) {
+        self.findings
+            .report_problem(path, problem, "set both or neither");
     }
 
     /// Names another key in a message, with its line if it is in an array of tables.
     fn describe_key(&self, path: &str) -> String {
+        let key = display_path(path);
         if path.contains('[') {
-            format!(
-                "{} in line {}",
-                display_path(path),
-                self.findings.line_of(path)
-            )
+            format!("{key} in line {}", self.findings.line_of(path))
         } else {
-            display_path(path)
+            key
         }
     }
 

@@ -1,17 +1,13 @@
 //! Checks that host names and storage ids are legal and unique.
 
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
 
 use super::SiteValidator;
-use crate::NodeIdentity;
 use crate::values::dns_label;
+use crate::{MachineEntry, NodeIdentity};
 
 /// The longest name that fits in a certificate (docs/dev/facts.md 12), such as the web console's.
 const MAX_FQDN_LENGTH: usize = 64;
-
-/// A dummy address, for deriving only a name.
-const DUMMY_ADDRESS: Ipv4Addr = Ipv4Addr::UNSPECIFIED;
 
 impl SiteValidator<'_> {
     /// Every name that can come up is legal, and no two servers share one.
@@ -24,15 +20,14 @@ impl SiteValidator<'_> {
             "nodes.rows",
             "nodes.positions",
         ];
-        if inputs.iter().any(|key| self.findings.has_error(key)) {
+        if self.findings.has_any_error(&inputs) {
             return;
         }
 
-        let largest = self.largest_position();
         self.check_host_name(
             "nodes.name_pattern",
             "site.domain",
-            &self.site.identity_at(None, largest, DUMMY_ADDRESS),
+            &self.longest_identity(None),
         );
         let fixed_names = self.check_fixed_names();
         if let Some(pool_names) = self.check_pool_names() {
@@ -40,24 +35,20 @@ impl SiteValidator<'_> {
         }
     }
 
-    /// The position that gives the longest name.
-    fn largest_position(&self) -> (u8, u8) {
-        (self.site.nodes.rows.1, self.site.nodes.positions.1)
+    /// The identity at the pool's last position, which has the longest name.
+    fn longest_identity(&self, machine: Option<&MachineEntry>) -> NodeIdentity {
+        let position = (self.site.nodes.rows.1, self.site.nodes.positions.1);
+        self.site.pool_identity(machine, position)
     }
 
     /// Returns the names of the founder and of the entries, each with the key that gives it.
     fn check_fixed_names(&self) -> BTreeMap<String, String> {
         let mut names: BTreeMap<String, String> = BTreeMap::new();
         // In a range, the founder takes a name that no entry has.
-        if !self.has_address_range()
-            && !self
-                .entries_with_path()
-                .any(|(_, machine)| self.is_founder_entry(machine))
-        {
-            names.insert(
-                self.site.founder_identity(None).name,
-                "network.founder".to_owned(),
-            );
+        let mut entries = self.site.nodes.machine.iter();
+        if !self.has_address_range() && !entries.any(|entry| self.is_founder_entry(entry)) {
+            let name = self.site.founder_identity(None).name;
+            names.insert(name, "network.founder".to_owned());
         }
 
         for (path, machine) in self.entries_with_path() {
@@ -70,9 +61,7 @@ impl SiteValidator<'_> {
             } else {
                 self.site.entry_identity(machine)
             };
-            let longest =
-                self.site
-                    .identity_at(Some(machine), self.largest_position(), DUMMY_ADDRESS);
+            let longest = self.longest_identity(Some(machine));
             let key = if machine.name.is_some() {
                 "name"
             } else if machine.rack.is_some() {
@@ -83,21 +72,15 @@ impl SiteValidator<'_> {
             let path = format!("{path}.{key}");
             self.check_host_name(&path, &path, fixed.as_ref().unwrap_or(&longest));
 
-            let Some(name) = fixed
-                .map(|identity| identity.name)
-                .or_else(|| machine.name.clone())
-            else {
+            let fixed_name = fixed.map(|identity| identity.name);
+            let Some(name) = fixed_name.or(machine.name.clone()) else {
                 continue;
             };
             if let Some(other) = names.insert(name.clone(), path.clone()) {
-                self.findings.report_problem(
-                    &path,
-                    format!(
-                        "the name {name:?} also results from {}",
-                        self.describe_key(&other)
-                    ),
-                    "change one of them",
-                );
+                let other = self.describe_key(&other);
+                let problem = format!("the name {name:?} also results from {other}");
+                self.findings
+                    .report_problem(&path, problem, "change one of them");
             }
         }
         names
@@ -112,7 +95,7 @@ impl SiteValidator<'_> {
             .flat_map(|row| positions.clone().map(move |pos| (row, pos)));
 
         for (row, pos) in all {
-            let name = self.site.identity_at(None, (row, pos), DUMMY_ADDRESS).name;
+            let name = self.site.pool_identity(None, (row, pos)).name;
             if let Some(other) = pool.insert(name.clone(), (row, pos)) {
                 let found = format!("{name:?} for {}-{} and {row}-{pos}", other.0, other.1);
                 let wanted = if nodes.name_pattern.contains("{row}") {
@@ -130,16 +113,13 @@ impl SiteValidator<'_> {
     /// Reports an illegal name under `path`, and one that is too long with the domain under
     /// `length_path`.
     fn check_host_name(&self, path: &str, length_path: &str, identity: &NodeIdentity) {
-        if self.findings.has_error(path) || self.findings.has_error(length_path) {
+        if self.findings.has_any_error(&[path, length_path]) {
             return;
         }
 
         if let Err(wanted) = dns_label(&identity.name) {
-            self.findings.report(
-                path,
-                format!("the name {:?}, which it gives", identity.name),
-                wanted,
-            );
+            let found = format!("the name {:?}, which it gives", identity.name);
+            self.findings.report(path, found, wanted);
         } else if identity.fqdn.len() > MAX_FQDN_LENGTH {
             let found = format!("{} characters in {:?}", identity.fqdn.len(), identity.fqdn);
             let wanted =
@@ -171,21 +151,15 @@ impl SiteValidator<'_> {
 
         for (index, nas) in self.site.nas.iter().enumerate() {
             let path = format!("nas[{index}].name");
-            if self.findings.has_error(&path)
-                || self.findings.has_error(&format!("nas[{index}].position"))
-            {
+            let position = format!("nas[{index}].position");
+            if self.findings.has_any_error(&[&path, &position]) {
                 continue;
             }
             if let Some(other) = taken.get(&nas.name) {
-                self.findings.report_problem(
-                    &path,
-                    format!(
-                        "{:?} is also used by {}",
-                        nas.name,
-                        self.describe_key(other)
-                    ),
-                    "choose another name",
-                );
+                let other = self.describe_key(other);
+                let problem = format!("{:?} is also used by {other}", nas.name);
+                self.findings
+                    .report_problem(&path, problem, "choose another name");
             } else if nas.name.len() < 2 || !nas.name.starts_with(|c: char| c.is_ascii_lowercase())
             {
                 let wanted = "a letter, and at least one more character behind it: Proxmox VE takes no other id of a storage";

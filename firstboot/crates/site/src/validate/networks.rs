@@ -164,18 +164,15 @@ impl SiteValidator<'_> {
             let count = others.count() + 1;
             if count > limit {
                 let problem = format!("{} is listed in {count} networks", traffic.name());
-                return Some(conflict(
-                    "carries",
-                    problem,
-                    format!("list it in at most {limit}"),
-                ));
+                let fix = format!("list it in at most {limit}");
+                return Some(conflict("carries", problem, fix));
             }
         }
         None
     }
 
     fn conflict_of_subnet(&self, subnet: Network) -> Option<Conflict> {
-        if self.findings.has_error("network") || self.findings.has_error("nodes") {
+        if self.findings.has_any_error(&["network", "nodes"]) {
             return None;
         }
         let lan = &self.site.network;
@@ -226,11 +223,8 @@ fn conflict_between(network: &ExtraNetwork, other: &ExtraNetwork) -> Option<Conf
 fn conflict_on_shared_bond(network: &ExtraNetwork, other: &ExtraNetwork) -> Option<Conflict> {
     let reason = format!("the network {} has the same NICs", other.name);
     if network.vlan.is_none() && other.vlan.is_none() {
-        return Some(conflict(
-            "vlan",
-            "not set",
-            format!("specify one, because {reason}"),
-        ));
+        let fix = format!("specify one, because {reason}");
+        return Some(conflict("vlan", "not set", fix));
     }
     if network.bond_mode != other.bond_mode {
         let problem = format!("{reason}, but does not use {}", network.bond_mode);

@@ -26,43 +26,32 @@ pub(crate) fn check_for_new_servers(purpose: LoadPurpose, site: &Site, findings:
 
     require_join_key(site, findings);
 
-    let report = |path: &str, found: &str, result: Result<&str, String>| {
-        if let Err(wanted) = result {
+    let check = |path: &str, found: &str, accept: fn(&str) -> Result<&str, String>| {
+        if let Err(wanted) = accept(found) {
             findings.report(path, Disclosure::Value.describe_text(found), wanted);
         }
     };
 
     // A serial number that many servers share identifies none of them.
     for (path, serial) in site.server_serials() {
-        report(&path, serial, values::unique_serial(serial));
+        check(&path, serial, values::unique_serial);
     }
 
     if purpose == LoadPurpose::Installation {
         for (path, disk) in site.disk_filters() {
             for (key, name) in ["path", "second_path"].iter().zip(disk.paths()) {
-                report(
-                    &format!("{path}.{key}"),
-                    name,
-                    values::installable_disk(name),
-                );
+                check(&format!("{path}.{key}"), name, values::installable_disk);
             }
             for (key, serial) in ["serial", "second_serial"].iter().zip(disk.serials()) {
-                report(
-                    &format!("{path}.{key}"),
-                    serial,
-                    values::literal_serial(serial),
-                );
+                check(&format!("{path}.{key}"), serial, values::literal_serial);
             }
         }
     }
 
     for key in &site.site.ssh_keys {
         if let Err(wanted) = keys::single_key(key) {
-            findings.report(
-                "site.ssh_keys",
-                Disclosure::KeyType.describe_text(key),
-                wanted,
-            );
+            let found = Disclosure::KeyType.describe_text(key);
+            findings.report("site.ssh_keys", found, wanted);
         }
     }
 }
@@ -78,16 +67,13 @@ fn require_join_key(site: &Site, findings: &Findings) {
     }
 }
 
-/// All filters for system disks, with the paths of their tables.
 impl Site {
     /// Each filter for a system disk, with the path of its section.
     pub fn disk_filters(&self) -> impl Iterator<Item = (String, &DiskFilter)> {
         let machines = self.nodes.machine.iter().enumerate();
         let machines = machines.filter_map(|(index, machine)| {
-            Some((
-                format!("nodes.machine[{index}].install.disk"),
-                machine.disk.as_ref()?,
-            ))
+            let path = format!("nodes.machine[{index}].install.disk");
+            Some((path, machine.disk.as_ref()?))
         });
         std::iter::once(("install.disk".to_owned(), &self.install.disk)).chain(machines)
     }

@@ -14,7 +14,7 @@ impl SiteValidator<'_> {
         let is_in_lan = lan.has_host_address(range.first) && lan.has_host_address(range.last);
         if !is_in_lan && !self.findings.has_error("network.lan") {
             let wanted = format!("addresses of hosts inside network.lan, {lan}");
-            self.findings.report(RANGE_KEY, range.to_string(), wanted);
+            self.findings.report(RANGE_KEY, range, wanted);
             return;
         }
 
@@ -31,7 +31,7 @@ impl SiteValidator<'_> {
             {
                 self.findings.report(
                     &format!("{path}.address"),
-                    address.to_string(),
+                    address,
                     format!(
                         "an address in nodes.addresses, {range}, or a name for this server too"
                     ),

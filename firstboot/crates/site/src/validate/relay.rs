@@ -25,18 +25,10 @@ impl SiteValidator<'_> {
         let password = self.site.secrets.relay_password.as_deref();
         match (&notify.relay_user, password) {
             (Some(_), None) => {
-                self.findings.report_problem(
-                    user_key,
-                    "it needs site.secrets.relay_password",
-                    "set both or neither",
-                );
+                self.report_half_of_pair(user_key, "it needs site.secrets.relay_password");
             }
             (None, Some(password)) if !password.is_empty() => {
-                self.findings.report_problem(
-                    user_key,
-                    "site.secrets.relay_password needs this key",
-                    "set both or neither",
-                );
+                self.report_half_of_pair(user_key, "site.secrets.relay_password needs this key");
             }
             _ => {}
         }

@@ -36,7 +36,7 @@ impl SiteValidator<'_> {
             self.warn_about_missing_realm(&path, storage);
         }
 
-        if self.findings.has_error("storage") || self.findings.has_error("nas") {
+        if self.findings.has_any_error(&["storage", "nas"]) {
             return;
         }
         for name in self.site.secrets.storage.keys() {
@@ -59,17 +59,13 @@ impl SiteValidator<'_> {
     }
 
     fn check_storage_secret(&self, key: &str, storage: &StorageConfig) {
-        let StorageConfig {
-            name,
-            kind,
-            options,
-        } = storage;
+        let StorageConfig { name, kind, .. } = storage;
         let secrets = &self.site.secrets;
         if secrets.is_placeholder {
             return;
         }
 
-        let has_login = kind == "pbs" || options.contains_key("username");
+        let has_login = kind == "pbs" || storage.options.contains_key("username");
         let needed = storage.secret_option();
         match secrets.storage.get(name) {
             None if needed == Some("password") && has_login => self.findings.report_problem(
@@ -85,11 +81,9 @@ impl SiteValidator<'_> {
                 format!("the type {kind} takes no {}", secret.option),
                 format!("remove the entry for {name} from site.secrets.storage"),
             ),
-            Some(_) if kind == "cifs" && !has_login => self.findings.report_problem(
-                key,
-                format!("{name} has a password, but no username"),
-                "set both or neither",
-            ),
+            Some(_) if kind == "cifs" && !has_login => {
+                self.report_half_of_pair(key, &format!("{name} has a password, but no username"));
+            }
             _ => {}
         }
     }

@@ -147,12 +147,9 @@ impl SiteValidator<'_> {
     /// appliance asks its forwarders for the names that it lacks.
     fn warn_about_hosts_in_zentyals_zone(&self) {
         let site = self.site;
-        let has_zentyal = site
-            .gateway
-            .as_ref()
-            .is_some_and(|gateway| gateway.kind == GatewayKind::Zentyal3);
+        let kind = site.gateway.as_ref().map(|gateway| gateway.kind);
         let nodes_ask_gateway = site.network.dns.first() == Some(&site.network.gateway);
-        if !has_zentyal || !nodes_ask_gateway {
+        if kind != Some(GatewayKind::Zentyal3) || !nodes_ask_gateway {
             return;
         }
 
@@ -167,30 +164,21 @@ impl SiteValidator<'_> {
         };
 
         for server in &site.network.ntp {
-            warn_if_inside(
-                "network.ntp",
-                server,
-                "they get no time from it: give its address",
-            );
+            let advice = "they get no time from it: give its address";
+            warn_if_inside("network.ntp", server, advice);
         }
 
         if let Some(relay) = &site.notify.relay {
-            warn_if_inside(
-                "notify.relay",
-                relay,
-                "no alarm is mailed: give its address",
-            );
+            let advice = "no alarm is mailed: give its address";
+            warn_if_inside("notify.relay", relay, advice);
             return;
         }
 
         // Without a relay, the nodes look up the recipient's mail server themselves.
         let (key, recipient) = self.alarm_recipient();
         if let Some((_, host)) = recipient.to_ascii_lowercase().split_once('@') {
-            warn_if_inside(
-                key,
-                host,
-                "no alarm is mailed: set notify.relay to an address",
-            );
+            let advice = "no alarm is mailed: set notify.relay to an address";
+            warn_if_inside(key, host, advice);
         }
     }
 }

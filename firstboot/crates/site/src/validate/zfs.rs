@@ -97,12 +97,8 @@ impl SiteValidator<'_> {
     /// A key that fits only one disk comes twice for a mirror, and otherwise once.
     fn check_second_disk(&self, section: &str, filter: &DiskFilter) {
         let is_mirror = self.site.install.filesystem.is_mirror();
-        if is_mirror
-            && filter
-                .id_serial
-                .as_ref()
-                .is_some_and(|it| !values::is_disk_pattern(it))
-        {
+        let id_serial = filter.id_serial.as_deref();
+        if is_mirror && id_serial.is_some_and(|it| !values::is_disk_pattern(it)) {
             self.findings.report_problem(
                 &format!("{section}.id_serial"),
                 "this names one disk, and a mirror needs two",
@@ -116,7 +112,7 @@ impl SiteValidator<'_> {
         ] {
             let first_key = format!("{section}.{name}");
             let second_key = format!("{section}.second_{name}");
-            if self.findings.has_error(&first_key) || self.findings.has_error(&second_key) {
+            if self.findings.has_any_error(&[&first_key, &second_key]) {
                 continue;
             }
 

@@ -1,15 +1,12 @@
 //! Validates the values that select the system disk.
 
-use super::{Validated, accept_if};
+use super::{Validated, accept_if, is_made_of};
 
 /// A kernel device name, or a pattern for it. Links below `/dev/disk` may name another disk in the
 /// installer than later.
 pub fn disk_path(text: &str) -> Validated<String> {
     let name = text.strip_prefix("/dev/").unwrap_or_default();
-    let is_valid = !name.is_empty()
-        && name
-            .chars()
-            .all(|c| c.is_ascii_alphanumeric() || "/*?".contains(c))
+    let is_valid = is_made_of(name, "/*?")
         && !name.starts_with("disk/")
         && !name.split('/').any(str::is_empty);
     accept_if(is_valid, text, disk_advice(name))

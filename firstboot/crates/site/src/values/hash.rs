@@ -1,6 +1,6 @@
 //! Validates a password hash, and explains how one got damaged between a terminal and the file.
 
-use super::{Validated, accept_if, parse_digits};
+use super::{Validated, accept_if, is_made_of, parse_digits};
 
 /// How a yescrypt hash begins.
 pub const YESCRYPT_PREFIX: &str = "$y$";
@@ -36,11 +36,11 @@ fn is_complete_yescrypt(fields: &str) -> bool {
     parameters.len() >= 3
         && (2..=86).contains(&salt.len())
         && hash.len() == 43
-        && fields.chars().all(|c| c == '$' || is_crypt_char(c))
+        && fields.split('$').all(is_crypt_text)
 }
 
-fn is_crypt_char(c: char) -> bool {
-    c.is_ascii_alphanumeric() || "./".contains(c)
+fn is_crypt_text(text: &str) -> bool {
+    is_made_of(text, "./")
 }
 
 /// Whether `text` is a complete hash. An invalid number of rounds is an error.
@@ -70,14 +70,14 @@ fn is_complete_hash(text: &str) -> Validated<bool> {
         return Ok(false);
     };
     let is_whole = parts.len() == 4 || rounds.is_some();
-    let is_salt = (1..=16).contains(&salt.len()) && salt.chars().all(is_crypt_char);
-    Ok(is_whole && is_salt && hash.len() == length && hash.chars().all(is_crypt_char))
+    let is_salt = (1..=16).contains(&salt.len()) && is_crypt_text(salt);
+    Ok(is_whole && is_salt && hash.len() == length && is_crypt_text(hash))
 }
 
 /// The advice for a text that is not a hash.
 fn hash_advice(text: &str) -> &'static str {
     let has_prefix = |text: &str| text.starts_with("$6$") || text.starts_with("$5$");
-    let is_fragment = || text.len() >= MIN_FRAGMENT_LENGTH && text.chars().all(is_crypt_char);
+    let is_fragment = || text.len() >= MIN_FRAGMENT_LENGTH && is_crypt_text(text);
     if text.contains(char::is_whitespace) && text.contains('$') {
         "a hash without spaces or line breaks"
     } else if text.split(':').nth(1).is_some_and(has_prefix) {

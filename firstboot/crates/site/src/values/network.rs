@@ -29,12 +29,7 @@ impl Network {
 
     /// The network with this prefix length in which `address` lies.
     pub fn containing(address: Ipv4Addr, prefix: u8) -> Self {
-        let base = Self {
-            base: address,
-            prefix,
-        }
-        .to_ipnet()
-        .network();
+        let base = Ipv4Net::new_assert(address, prefix.min(32)).network();
         Self { base, prefix }
     }
 
