@@ -3,7 +3,9 @@
 use std::fmt::Write;
 use std::net::Ipv4Addr;
 
-use cias_site::values::{Validated, accept_if, address, dns_label, dotted_name, mail, url};
+use cias_site::values::{
+    Validated, accept_if, address, dns_label, dotted_name, is_made_of, mail, parse_digits, url,
+};
 use ipnet::Ipv4Net;
 
 use super::names::WILDCARD_TARGET_LABEL;
@@ -14,6 +16,7 @@ use super::schema::{AccessLevel, BackendScheme, MailExchanger, TlsMode};
 const MAX_TXT_CHARS: usize = 800;
 
 const DEFAULT_MX_PREFERENCE: u16 = 10;
+pub(crate) const WANTED_NETMASK: &str = "a netmask such as 255.255.255.0";
 
 /// The words that a key takes, each with its meaning. The admin page offers them in this order.
 pub type Choices<T> = &'static [(&'static str, T)];
@@ -49,11 +52,10 @@ pub const TLS_MODES: Choices<TlsMode> = &[
 /// Accepts one of `words`, in any case, and returns the value paired with it.
 pub(crate) fn one_of<T: Copy>(words: &[(&str, T)]) -> impl Fn(&str) -> Validated<T> {
     move |text| {
-        if let Some((_, value)) = words
-            .iter()
-            .find(|(word, _)| word.eq_ignore_ascii_case(text))
-        {
-            return Ok(*value);
+        for (word, value) in words {
+            if word.eq_ignore_ascii_case(text) {
+                return Ok(*value);
+            }
         }
 
         let names: Vec<&str> = words.iter().map(|(word, _)| *word).collect();
@@ -159,11 +161,7 @@ pub(crate) fn pem_certificates(text: &str) -> Validated<String> {
 pub fn host(text: &str) -> Validated<String> {
     let name = dns_label(&text.to_ascii_lowercase())?;
     let is_number = name.bytes().all(|byte| byte.is_ascii_digit());
-    if is_number {
-        Err("a name with a letter in it".into())
-    } else {
-        Ok(name)
-    }
+    accept_if(!is_number, &name, "a name with a letter in it")
 }
 
 /// A name without the domain that may contain dots, as node names did in the original design.
@@ -182,9 +180,7 @@ pub(crate) fn device(text: &str) -> Validated<String> {
     let is_valid = text.len() <= 15
         && text != "lo"
         && text.starts_with(|c: char| c.is_ascii_alphabetic())
-        && text
-            .chars()
-            .all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c));
+        && is_made_of(text, "-_.");
     accept_if(is_valid, text, "the name of a NIC, such as lan0")
 }
 
@@ -192,7 +188,7 @@ pub(crate) fn device(text: &str) -> Validated<String> {
 pub(crate) fn netmask(text: &str) -> Validated<u8> {
     match text.parse().map(ipnet::ipv4_mask_to_prefix) {
         Ok(Ok(prefix @ 8..=30)) => Ok(prefix),
-        _ => Err("a netmask such as 255.255.255.0".into()),
+        _ => Err(WANTED_NETMASK.into()),
     }
 }
 
@@ -233,14 +229,10 @@ pub(crate) fn address_range(text: &str) -> Validated<(Ipv4Addr, Ipv4Addr)> {
 
 /// A DHCP lease time.
 pub(crate) fn lease_time(text: &str) -> Validated<String> {
-    let minutes = [("m", 1), ("h", 60), ("d", 1440)]
-        .iter()
-        .find_map(|(unit, minutes)| {
-            let count = text
-                .strip_suffix(unit)
-                .filter(|count| !count.starts_with('+'))?;
-            count.parse::<u32>().ok()?.checked_mul(*minutes)
-        });
+    let units = [('m', 1), ('h', 60), ('d', 1440)];
+    let minutes = units.into_iter().find_map(|(unit, minutes)| {
+        parse_digits::<u32>(text.strip_suffix(unit)?)?.checked_mul(minutes)
+    });
     let is_valid = minutes.is_some_and(|minutes| (2..=365 * 1440).contains(&minutes));
     accept_if(is_valid, text, "a time from 2m to 365d, such as 1h")
 }
@@ -248,12 +240,8 @@ pub(crate) fn lease_time(text: &str) -> Validated<String> {
 /// Text of at most `max_chars` characters.
 pub(crate) fn bounded_text(max_chars: usize) -> impl Fn(&str) -> Validated<String> {
     move |text| {
-        let is_valid = text.chars().count() <= max_chars;
-        accept_if(
-            is_valid,
-            text,
-            &format!("text of at most {max_chars} characters"),
-        )
+        let wanted = format!("text of at most {max_chars} characters");
+        accept_if(text.chars().count() <= max_chars, text, &wanted)
     }
 }
 
@@ -307,11 +295,11 @@ pub fn expiry(text: &str) -> Validated<Option<String>> {
         .split(['-', '/'])
         .map(|part| part.parse().ok())
         .collect();
-    let day = match parts.as_deref() {
-        Some([year, month, day]) => Some(format!("{year:04}-{month:02}-{day:02}")),
-        _ => None,
-    };
-    let day = day.filter(|day| humantime::parse_rfc3339(&format!("{day}T00:00:00Z")).is_ok());
-    day.map(Some)
-        .ok_or_else(|| "NEVER, or a day such as 2027-03-01".into())
+    if let Some([year, month, day]) = parts.as_deref() {
+        let date = format!("{year:04}-{month:02}-{day:02}");
+        if humantime::parse_rfc3339(&format!("{date}T00:00:00Z")).is_ok() {
+            return Ok(Some(date));
+        }
+    }
+    Err("NEVER, or a day such as 2027-03-01".into())
 }

@@ -1,11 +1,14 @@
 //! Reads `router.toml` key by key. An invalid value is reported and replaced by a default, so that
 //! one run finds every error.
+//!
+//! One expression gives a key its name, its default and its check. The finding for an unknown key
+//! lists the known ones in the order in which they are read.
 
 mod ports;
-mod records;
 mod rows;
 
 use std::net::Ipv4Addr;
+use std::ops::RangeInclusive;
 
 use cias_site::reader::TableReader;
 use cias_site::values::{address, interface, mac, mail};
@@ -17,7 +20,7 @@ use super::schema::{
     ErrorPage, ExternalAddresses, LanSection, ProxySection, RouterConfig, SiteSection, TlsMode,
     WanSection,
 };
-use super::values;
+use super::values::{self, Choices};
 
 /// The gateway's address in the standard address plan.
 pub const DEFAULT_LAN_ADDRESS: InterfaceAddress = InterfaceAddress {
@@ -36,13 +39,15 @@ const DEFAULT_DHCP_RANGE: (Ipv4Addr, Ipv4Addr) = (
 
 const LETS_ENCRYPT_DIRECTORY: &str = "https://acme-v02.api.letsencrypt.org/directory";
 
+const DEFAULT_ERROR_MESSAGE: &str = "Nothing answers under this name at the moment.";
 const WANTED_WAN_ADDRESS: &str = "a WAN address, such as 192.168.56.102";
+const IS_ZENTYAL: Choices<bool> = &[("appliance", false), ("zentyal3", true)];
+const WANTS_POOL: Choices<bool> = &[("pool", true), ("ignore", false)];
+const PORTS: RangeInclusive<i64> = 1..=65_535;
 
 /// Reads the whole file. The rows keep the file's order.
 pub fn router(root: &TableReader) -> RouterConfig {
-    if !root.has("schema") {
-        root.report_missing("schema", "schema = 1 as the first line");
-    }
+    root.require("schema", "schema = 1 as the first line");
     root.number("schema", 1..=1);
 
     let site = root.read_section("site", general);
@@ -52,7 +57,7 @@ pub fn router(root: &TableReader) -> RouterConfig {
     let proxy = root.read_section("proxy", proxy);
     let (master, forwards_consoles) = root.read_section("master", |section| {
         let master = rows::master(section, lan.master_vip);
-        (master, section.flag("consoles").unwrap_or(true))
+        (master, section.flag_or("consoles", true))
     });
 
     RouterConfig {
@@ -65,22 +70,13 @@ pub fn router(root: &TableReader) -> RouterConfig {
         forwards_consoles,
         error_page: root.read_section("error_page", error_page),
         machines: rows::machines(root, &proxy),
-        redirects: rows::redirects(root),
+        redirects: rows::enabled_rows(root, "redirect", rows::redirect),
         site,
         lan,
         wan,
         external,
         proxy,
     }
-}
-
-fn number<T: Into<i64> + TryFrom<i64>>(
-    section: &TableReader,
-    key: &'static str,
-    min: T,
-    max: T,
-) -> Option<T> {
-    T::try_from(section.number(key, min.into()..=max.into())?).ok()
 }
 
 /// A list of strings, sorted and without duplicates.
@@ -96,22 +92,14 @@ fn sorted_set<T: Ord>(
 }
 
 fn general(section: &TableReader) -> SiteSection {
-    let domain = section.required(
-        "domain",
-        "the site's domain, such as example.com",
-        values::domain,
-    );
-    let is_zentyal = section.text(
-        "mode",
-        values::one_of(&[("appliance", false), ("zentyal3", true)]),
-    );
+    let wanted = "the site's domain, such as example.com";
+    let domain = section.required("domain", wanted, values::domain);
+    let is_zentyal = section.text_or("mode", "appliance", values::one_of(IS_ZENTYAL));
     section.number("vmid", 100..=100);
     SiteSection {
         domain: domain.unwrap_or_default(),
-        is_zentyal: is_zentyal.unwrap_or_default(),
-        hostname: section
-            .text("hostname", values::host)
-            .unwrap_or_else(|| DEFAULT_HOSTNAME.into()),
+        is_zentyal,
+        hostname: section.text_or("hostname", DEFAULT_HOSTNAME, values::host),
     }
 }
 
@@ -120,13 +108,11 @@ fn lan(section: &TableReader) -> LanSection {
         .text("master_vip", address)
         .unwrap_or(DEFAULT_MASTER_VIP);
     LanSection {
-        device: section
-            .text("device", values::device)
-            .unwrap_or_else(|| "lan0".into()),
+        device: section.text_or("device", "lan0", values::device),
         address: section
             .text("address", interface)
             .unwrap_or(DEFAULT_LAN_ADDRESS),
-        isolated: section.flag("isolated").unwrap_or_default(),
+        isolated: section.flag_or("isolated", false),
         master_vip,
         mgmt_ssh: sorted_set(section, "mgmt_ssh", address).unwrap_or_else(|| vec![master_vip]),
         mgmt_macs: sorted_set(section, "mgmt_macs", mac).unwrap_or_default(),
@@ -134,30 +120,19 @@ fn lan(section: &TableReader) -> LanSection {
 }
 
 fn wan(section: &TableReader) -> WanSection {
-    let gateway = section.required(
-        "gateway",
-        "the upstream router, such as 192.168.56.1",
-        address,
-    );
+    let wanted = "the upstream router, such as 192.168.56.1";
+    let gateway = section.required("gateway", wanted, address);
     let gateway = gateway.unwrap_or(Ipv4Addr::UNSPECIFIED);
     if let Some(tag @ 1..) = section.number("vlan", 0..=4094) {
         let consequence =
             format!("the gateway sends no tags: give its NIC net1 tag={tag} in Proxmox VE");
-        section
-            .findings()
-            .warn(&section.path_of("vlan"), &consequence);
+        section.warn("vlan", &consequence);
     }
 
     WanSection {
-        device: section
-            .text("device", values::device)
-            .unwrap_or_else(|| "wan0".into()),
+        device: section.text_or("device", "wan0", values::device),
         prefix: section
-            .required(
-                "netmask",
-                "a netmask such as 255.255.255.0",
-                values::netmask,
-            )
+            .required("netmask", values::WANTED_NETMASK, values::netmask)
             .unwrap_or(24),
         gateway,
         forwarders: section
@@ -196,36 +171,26 @@ fn dhcp(section: &TableReader, lan: &LanSection) -> DhcpSection {
 
     let range = section.text("range", values::address_range);
     if let Some((first, last)) = range.filter(|range| !is_in_lan(range)) {
-        section.report(
-            "range",
-            format!("{first}-{last}"),
-            "addresses in the network of lan.address",
-        );
+        let wanted = "addresses in the network of lan.address";
+        section.report("range", format!("{first}-{last}"), wanted);
     }
     let range = range.or(Some(DEFAULT_DHCP_RANGE).filter(is_in_lan));
 
-    let wants_pool = section.text(
-        "unknown",
-        values::one_of(&[("pool", true), ("ignore", false)]),
-    );
-    if wants_pool == Some(true) && range.is_none() && !section.has("range") {
-        section.report_missing("range", "FIRST-LAST in the network of lan.address");
+    let wants_pool = section.text("unknown", values::one_of(WANTS_POOL));
+    if wants_pool == Some(true) && range.is_none() {
+        section.require("range", "FIRST-LAST in the network of lan.address");
     }
 
     let authoritative = section.flag("authoritative");
-    for (key, is_set, harm) in [
-        ("unknown", wants_pool == Some(true), "get leases"),
-        (
-            "authoritative",
-            authoritative == Some(true),
-            "lose the leases of their own network",
-        ),
-    ] {
-        if is_set && !lan.isolated {
-            let consequence =
-                format!("strangers on the same wire {harm}, since lan.isolated is false");
-            section.findings().warn(&section.path_of(key), &consequence);
-        }
+    let warn_of_strangers = |key, harm| {
+        let consequence = format!("strangers on the same wire {harm}, since lan.isolated is false");
+        section.warn(key, &consequence);
+    };
+    if !lan.isolated && wants_pool == Some(true) {
+        warn_of_strangers("unknown", "get leases");
+    }
+    if !lan.isolated && authoritative == Some(true) {
+        warn_of_strangers("authoritative", "lose the leases of their own network");
     }
 
     let pool = range.filter(|_| wants_pool.unwrap_or(lan.isolated));
@@ -233,57 +198,48 @@ fn dhcp(section: &TableReader, lan: &LanSection) -> DhcpSection {
     // where strangers get no answer.
     let answers_no_stranger = lan.isolated || pool.is_none();
     DhcpSection {
-        enable: section.flag("enable").unwrap_or(true),
+        enable: section.flag_or("enable", true),
         pool,
-        lease: section
-            .text("lease", values::lease_time)
-            .unwrap_or_else(|| "1h".into()),
+        lease: section.text_or("lease", "1h", values::lease_time),
         authoritative: authoritative.unwrap_or(answers_no_stranger),
     }
 }
 
 fn dns(section: &TableReader, domain: &str) -> DnsSection {
-    let extra_zones = sorted_set(section, "zones", values::domain).unwrap_or_default();
+    let mut zones = sorted_set(section, "zones", values::domain).unwrap_or_default();
+    zones.retain(|zone| zone != domain);
+    zones.insert(0, domain.to_owned());
+
     DnsSection {
-        authoritative_on_wan: section.flag("authoritative_on_wan").unwrap_or(true),
-        forward_unknown: section.flag("forward_unknown").unwrap_or(true),
-        nameserver: section
-            .text("nameserver", values::host)
-            .unwrap_or_else(|| "ns".into()),
-        ttl: number(section, "ttl", 1, 604_800).unwrap_or(300),
-        zones: [domain.to_owned()]
-            .into_iter()
-            .chain(extra_zones.into_iter().filter(|zone| zone != domain))
-            .collect(),
-        records: records::all(section),
+        authoritative_on_wan: section.flag_or("authoritative_on_wan", true),
+        forward_unknown: section.flag_or("forward_unknown", true),
+        nameserver: section.text_or("nameserver", "ns", values::host),
+        ttl: section.number_or("ttl", 300, 1..=604_800),
+        zones,
+        records: rows::enabled_rows(section, "record", rows::record),
     }
 }
 
 fn proxy(section: &TableReader) -> ProxySection {
     ProxySection {
-        http_port: number(section, "http_port", 1, u16::MAX).unwrap_or(80),
-        https_port: number(section, "https_port", 1, u16::MAX).unwrap_or(443),
-        alive: number(section, "alive", 1, 3600).unwrap_or(30),
-        timeout: number(section, "timeout", 1, 86_400).unwrap_or(300),
-        tls: section
-            .text("tls", values::one_of(values::TLS_MODES))
-            .unwrap_or(TlsMode::Off),
-        redirect_to_https: section.flag("redirect_to_https").unwrap_or_default(),
+        http_port: section.number_or("http_port", 80, PORTS),
+        https_port: section.number_or("https_port", 443, PORTS),
+        alive: section.number_or("alive", 30, 1..=3600),
+        timeout: section.number_or("timeout", 300, 1..=86_400),
+        tls: section.text_or("tls", "off", values::one_of(values::TLS_MODES)),
+        redirect_to_https: section.flag_or("redirect_to_https", false),
     }
 }
 
 /// The table is validated even while `proxy.tls` does not use it.
 fn acme(section: &TableReader, tls: TlsMode) -> Option<AcmeSection> {
-    let directory = section.text("directory", values::acme_directory);
+    let directory = section.text_or("directory", LETS_ENCRYPT_DIRECTORY, values::acme_directory);
     let email = section.text("email", mail);
     let has_agreed = section.flag("agree_to_terms");
     // A key that was pasted by mistake must not appear in the finding.
     let ca_certificate = if section.has("ca_certificate") {
-        section.secret(
-            "ca_certificate",
-            "a PEM certificate",
-            values::pem_certificates,
-        )
+        let wanted = "a PEM certificate";
+        section.secret("ca_certificate", wanted, values::pem_certificates)
     } else {
         None
     };
@@ -294,11 +250,10 @@ fn acme(section: &TableReader, tls: TlsMode) -> Option<AcmeSection> {
     let wanted = "true, once you have read the certificate authority's terms of service";
     if has_agreed == Some(false) {
         section.report("agree_to_terms", "false", wanted);
-    } else if !section.has("agree_to_terms") {
-        section.report_missing("agree_to_terms", wanted);
     }
+    section.require("agree_to_terms", wanted);
     Some(AcmeSection {
-        directory: directory.unwrap_or_else(|| LETS_ENCRYPT_DIRECTORY.into()),
+        directory,
         email,
         ca_certificate,
     })
@@ -306,7 +261,7 @@ fn acme(section: &TableReader, tls: TlsMode) -> Option<AcmeSection> {
 
 fn admin_page(section: &TableReader) -> AdminPageSection {
     AdminPageSection {
-        enable: section.flag("enable").unwrap_or(true),
+        enable: section.flag_or("enable", true),
     }
 }
 
@@ -318,13 +273,9 @@ fn error_page(section: &TableReader) -> ErrorPage {
         ("Contact", section.text("contact", values::contact)),
     ];
     ErrorPage {
-        title: section
-            .text("title", values::bounded_text(100))
-            .unwrap_or_else(|| "Service not available".into()),
-        message: section
-            .text("message", values::bounded_text(1000))
-            .unwrap_or_else(|| "Nothing answers under this name at the moment.".into()),
-        html: section.flag("html").unwrap_or_default(),
+        title: section.text_or("title", "Service not available", values::bounded_text(100)),
+        message: section.text_or("message", DEFAULT_ERROR_MESSAGE, values::bounded_text(1000)),
+        html: section.flag_or("html", false),
         links: links
             .into_iter()
             .filter_map(|(label, url)| Some((label, url?)))

@@ -4,7 +4,7 @@ use cias_site::STATUS_PAGE_PORT;
 use cias_site::reader::TableReader;
 use cias_site::values::dns_label;
 
-use super::number;
+use super::PORTS;
 use crate::numbers::{self, MASTER_PORT_BLOCK, Vmid};
 use crate::schema::{AccessLevel, BackendScheme, ForwardedPort, MachineKind, MachineRow};
 use crate::values;
@@ -99,15 +99,11 @@ pub(super) fn of_row(row: &TableReader, machine: &MachineRow) -> Vec<ForwardedPo
         MachineKind::Vm(_) => GUEST_SERVICES,
     };
 
-    let mut ports: Vec<ForwardedPort> = row.read_section("services", |all| {
-        services
-            .iter()
-            .filter_map(|defaults| {
-                all.read_section(defaults.name, |section| {
-                    service(section, *defaults, machine)
-                })
-            })
-            .collect()
+    let mut ports = Vec::new();
+    row.read_section("services", |all| {
+        for defaults in services {
+            ports.extend(all.read_section(defaults.name, |it| service(it, *defaults, machine)));
+        }
     });
     for (index, port) in row.rows("ports").iter().enumerate() {
         let extra_port = extra_port(port, index, services, &ports);
@@ -137,8 +133,7 @@ fn warn_of_wider_web_ports(row: &TableReader, machine: &MachineRow, ports: &[For
             port.level.name(),
             machine.level.name()
         );
-        row.findings()
-            .warn(&row.path_of(&format!("{key}.secure")), &consequence);
+        row.warn(&format!("{key}.secure"), &consequence);
     }
 }
 
@@ -152,7 +147,7 @@ fn service(
     machine: &MachineRow,
 ) -> Option<ForwardedPort> {
     let external = wan_port(section).unwrap_or(defaults.wan_digits);
-    let internal = number(section, "int", 1, u16::MAX).unwrap_or(defaults.lan_port);
+    let internal = section.number_or("int", defaults.lan_port, PORTS);
     let default_level = if serves_pages(defaults.name, internal, machine) {
         defaults.level.max(machine.level)
     } else {
@@ -164,13 +159,11 @@ fn service(
         external,
         internal,
         count: 1,
-        protocols: section.text("proto", values::protocols).unwrap_or(&["tcp"]),
-        level: section
-            .text("secure", values::level)
-            .unwrap_or(default_level),
-        log: section.flag("log").unwrap_or_default(),
+        protocols: section.text_or("proto", "tcp", values::protocols),
+        level: section.text_or("secure", default_level.name(), values::level),
+        log: section.flag_or("log", false),
     };
-    if !section.flag("enable").unwrap_or(defaults.is_enabled) {
+    if !section.flag_or("enable", defaults.is_enabled) {
         return None;
     }
 
@@ -205,32 +198,21 @@ fn extra_port(
         }
     });
 
-    for (key, wanted) in [
-        ("ext", "the last two digits of the port outside"),
-        ("int", "the port inside"),
-    ] {
-        if !section.has(key) {
-            section.report_missing(key, wanted);
-        }
-    }
+    section.require("ext", "the last two digits of the port outside");
+    section.require("int", "the port inside");
 
     let mut external = wan_port(section);
-    if let Some(service) = services
-        .iter()
-        .find(|service| Some(service.wan_digits) == external)
-    {
+    if let Some(service) = services.iter().find(|it| Some(it.wan_digits) == external) {
         let wanted = format!("other digits: these belong to services.{}", service.name);
-        section.report("ext", service.wan_digits.to_string(), wanted);
+        section.report("ext", service.wan_digits, wanted);
         external = None;
     }
 
-    let internal = number(section, "int", 1, u16::MAX);
-    let count = number(section, "count", 1, u16::MAX).unwrap_or(1);
-    let protocols = section.text("proto", values::protocols).unwrap_or(&["tcp"]);
-    let level = section
-        .text("secure", values::level)
-        .unwrap_or(AccessLevel::Admin);
-    let log = section.flag("log").unwrap_or_default();
+    let internal = section.number_as("int", PORTS);
+    let count = section.number_or("count", 1, PORTS);
+    let protocols = section.text_or("proto", "tcp", values::protocols);
+    let level = section.text_or("secure", "admin", values::level);
+    let log = section.flag_or("log", false);
     let port = ForwardedPort {
         row: Some(index),
         name: name?,
@@ -243,7 +225,7 @@ fn extra_port(
     };
 
     if let Err(wanted) = check_range(&port, services) {
-        section.report("count", count.to_string(), wanted);
+        section.report("count", count, wanted);
         return None;
     }
     Some(port)
@@ -267,10 +249,8 @@ fn check_range(port: &ForwardedPort, services: &[ServiceDefaults]) -> Result<(),
     if last >= 100 {
         return Err("a range that ends at 99 in the machine's block; for a longer one, set ext to a free port from 1024 on".into());
     }
-    match services
-        .iter()
-        .find(|service| (first..=last).contains(&service.wan_digits))
-    {
+    let digits = first..=last;
+    match services.iter().find(|it| digits.contains(&it.wan_digits)) {
         Some(service) => Err(format!(
             "a range without the digits {}, which belong to services.{}",
             service.wan_digits, service.name
@@ -281,7 +261,7 @@ fn check_range(port: &ForwardedPort, services: &[ServiceDefaults]) -> Result<(),
 
 /// Reads `ext`: two digits within the machine's block, or an absolute port outside all blocks.
 fn wan_port(section: &TableReader) -> Option<u16> {
-    let port = number(section, "ext", 0, u16::MAX)?;
+    let port = section.number_as("ext", 0..=65_535)?;
     if port < 100 {
         return Some(port);
     }
