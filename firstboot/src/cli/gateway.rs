@@ -6,6 +6,7 @@ mod list;
 mod status;
 
 use std::ffi::{OsStr, OsString};
+use std::fmt::Display;
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 
@@ -19,10 +20,12 @@ use cias_host::runner::HostRunner;
 use cias_host::system::{Sysroot, System};
 use cias_site::{InterfaceAddress, values};
 use clap::{Args, Subcommand};
+use serde::Serialize;
 use serde_json::json;
 
 use self::certificates::CertificateCommand;
 use self::editing::EditCommand;
+use self::status::StatusReport;
 use super::OutputArgs;
 use super::print::{print, print_coloured};
 
@@ -200,11 +203,10 @@ pub(crate) fn dispatch(root: &Sysroot, command: GatewayCommand) -> Result<()> {
         GatewayCommand::List(reading) => list::print_entries(root, &reading),
         GatewayCommand::Table(reading) => {
             let router = reading.load(root)?.router;
-            let table = ForwardTable::of(&router);
-            print(reading.output.json, &table, || table.to_string())
+            print_display(reading.output.json, &ForwardTable::of(&router))
         }
         GatewayCommand::Hosts { inside, reading } => print_hosts(root, &reading, inside),
-        GatewayCommand::Apply(reading) => print_change(
+        GatewayCommand::Apply(reading) => print_display(
             reading.output.json,
             &change::apply(system, &reading.path(root))?,
         ),
@@ -217,12 +219,9 @@ pub(crate) fn dispatch(root: &Sysroot, command: GatewayCommand) -> Result<()> {
             working_copy::text_for_editing(root, version)?.as_bytes(),
         )?),
         GatewayCommand::Rollback { version, output } => {
-            print_change(output.json, &change::rollback(system, version)?)
+            print_display(output.json, &change::rollback(system, version)?)
         }
-        GatewayCommand::Status(output) => {
-            let status = status::StatusReport::read(root)?;
-            print(output.json, &status, || status.to_string())
-        }
+        GatewayCommand::Status(output) => print_display(output.json, &StatusReport::read(root)?),
         GatewayCommand::Run { lan, master } => {
             appliance::service::run(system, lan.unwrap_or(load::DEFAULT_LAN_ADDRESS), master)
         }
@@ -235,7 +234,7 @@ pub(crate) fn dispatch(root: &Sysroot, command: GatewayCommand) -> Result<()> {
                 version: Some(version),
                 changed: true,
             };
-            print_change(false, &done)
+            print_display(false, &done)
         }
         GatewayCommand::Script { name, args } => {
             let (code, line) = script::run(system, &name, &args, std::io::stdin().lock());
@@ -246,8 +245,8 @@ pub(crate) fn dispatch(root: &Sysroot, command: GatewayCommand) -> Result<()> {
     }
 }
 
-fn print_change(json: bool, done: &change::ChangeOutcome) -> Result<()> {
-    print(json, done, || done.to_string())
+fn print_display(json: bool, result: &(impl Serialize + Display)) -> Result<()> {
+    print(json, result, || result.to_string())
 }
 
 fn render(root: &Sysroot, reading: &ReadArgs, directory: &Path) -> Result<()> {
@@ -279,10 +278,8 @@ fn print_hosts(root: &Sysroot, reading: &ReadArgs, lan_names: bool) -> Result<()
 fn print_versions(root: &Sysroot, output: OutputArgs) -> Result<()> {
     let mut entries = Vec::new();
     let mut lines = Vec::new();
-    for store::ConfigVersion {
-        number, time, note, ..
-    } in store::versions(root)?
-    {
+    for version in store::versions(root)? {
+        let (number, time, note) = (version.number, version.time, version.note);
         entries.push(json!({"version": number, "time": time, "note": note}));
         lines.push(format!("{number:>4}  {time}  {note}\n"));
     }
@@ -302,21 +299,16 @@ fn check(system: &System, reading: &ReadArgs) -> Result<()> {
     let json = reading.output.json;
     let file = path.display().to_string();
     let text = load::read_text(&path)?;
-    let LoadedRouter {
-        router,
-        mut warnings,
-    } = match load::validate_text(&file, &text) {
+    let loaded = match load::validate_text(&file, &text) {
         Ok(loaded) => loaded,
         Err(findings) => {
-            print(
-                json,
-                &json!({"ok": false, "findings": findings}),
-                String::new,
-            )?;
+            let result = json!({"ok": false, "findings": findings});
+            print(json, &result, String::new)?;
             return Err(load::findings_error(&file, &findings));
         }
     };
 
+    let (router, mut warnings) = (loaded.router, loaded.warnings);
     let machines = router.machines.len();
     let size = CompressedSize::of(&text)?;
     warnings.extend(size.warning(&file, machines));

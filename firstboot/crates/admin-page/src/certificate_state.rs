@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 use cias_gateway::certificates::{self, CertificateHealth, CertificateList, Validity};
 use cias_gateway::load::RouterConfig;
-use cias_gateway::{access, names};
+use cias_gateway::names;
 use serde::Serialize;
 
 use crate::visit::Visit;
@@ -111,11 +111,8 @@ impl CertificateState {
 
     /// The names that lead to the proxy, and have none of the site's certificates.
     pub(crate) fn uncovered_names<'r>(&self, router: &'r RouterConfig) -> Vec<&'r str> {
-        let by_name = access::by_name(router);
-        let is_direct = |name: &str| by_name.get(name).is_some_and(|access| access.is_direct);
-
-        let mut uncovered = names::proxied(router);
-        uncovered.retain(|name| !is_direct(name) && self.badges_for(name).is_empty());
+        let mut uncovered = names::reaching_proxy(router);
+        uncovered.retain(|name| self.badges_for(name).is_empty());
         uncovered
     }
 

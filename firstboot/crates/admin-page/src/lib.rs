@@ -8,7 +8,6 @@
 mod certificate_state;
 mod form;
 mod international;
-mod log_file;
 mod login;
 mod pages;
 mod review;
@@ -62,7 +61,7 @@ pub fn serve(
     root.require_root("cias gateway admin-page")?;
 
     let listener = TcpListener::bind(address).with_context(|| format!("listening at {address}"))?;
-    let log = log_file::open(root)?;
+    let log = server::open_log(root)?;
     let server = AdminServer::new(root.clone(), options.session_timeout, find_address_holders)?;
 
     let defaults = Limits::default();

@@ -76,11 +76,7 @@ impl Visit<'_> {
             domain => Serde(&self.snapshot.router.site.domain),
             version => Serde(&self.snapshot.version),
         };
-        let page = self
-            .server
-            .templates
-            .render(template, context! { frame, ..values })?;
-        Ok(Response::html(page))
+        self.server.render(template, context! { frame, ..values })
     }
 
     pub(crate) fn not_found(&self, message: &str) -> Result<Response> {
@@ -106,11 +102,8 @@ impl Visit<'_> {
 
     pub(crate) fn log(&self, event: &str) {
         let user = &self.session.account.name;
-        log::info!(
-            "admin page: {user} from {}: {}",
-            self.client,
-            text::line(event)
-        );
+        let event = text::line(event);
+        log::info!("admin page: {user} from {}: {event}", self.client);
     }
 
     /// Logs a change that has succeeded, and confirms it on the page at `location`.
@@ -123,10 +116,8 @@ impl Visit<'_> {
         let version = outcome.version.unwrap_or_default();
         if outcome.changed {
             self.log(&format!("{action}: version {version} is active"));
-            self.set_notice(
-                "ok",
-                format!("Done: {action}. Version {version} is active."),
-            );
+            let notice = format!("Done: {action}. Version {version} is active.");
+            self.set_notice("ok", notice);
         } else {
             self.set_notice("ok", "There was nothing to change.".to_owned());
         }

@@ -26,22 +26,20 @@ pub fn by_name(router: &RouterConfig) -> BTreeMap<&str, NameAccess<'_>> {
     let mut all = BTreeMap::new();
     for (name, mut machines) in names::published(router) {
         let owners = machines.clone();
-        let is_direct = matches!(machines[..], [only] if only.direct.is_some());
+        let is_direct = names::dedicated_address(&machines).is_some();
         let level = if is_direct {
             Some(machines[0].level)
         } else {
             machines.retain(|machine| machine.is_proxied());
             level_at_proxy(router, &machines)
         };
-        all.insert(
-            name,
-            NameAccess {
-                owners,
-                machines,
-                level,
-                is_direct,
-            },
-        );
+        let access = NameAccess {
+            owners,
+            machines,
+            level,
+            is_direct,
+        };
+        all.insert(name, access);
     }
     all
 }

@@ -16,7 +16,7 @@ use serde::Serialize;
 use super::appliance::{self, ActivationFailed};
 use super::serve::GatewayProgress;
 use super::size::{self, CompressedSize};
-use super::store::{self, ROUTER_TOML};
+use super::store::{self, Handover, ROUTER_TOML};
 use super::version_store::{ConfigVersion, VersionStore};
 use super::wire::{GatewayRequest, MasterClient};
 use super::{load, lock, working_copy};
@@ -56,15 +56,9 @@ pub(super) fn find_master(root: &Sysroot) -> Result<Option<MasterClient>> {
         return Ok(appliance::adopting_master(root));
     }
 
-    let versions = VersionStore::preferred(root);
-    let (key, newest) = versions
-        .key()
-        .zip(versions.newest()?)
-        .ok_or_else(store::no_version_error)?;
-    Ok(Some(MasterClient {
-        address: load::load(ROUTER_TOML, &newest.text)?.router.lan.master_vip,
-        key,
-    }))
+    let Handover { key, version } = Handover::read(root)?;
+    let address = version.router()?.lan.master_vip;
+    Ok(Some(MasterClient { address, key }))
 }
 
 /// Applies `edit` to the text of the newest version, and waits until the result is active.
@@ -89,10 +83,11 @@ pub fn edit_plain_file(
     path: &Path,
     edit: impl Fn(&str) -> Result<String>,
 ) -> Result<ChangeOutcome> {
+    let file = path.display().to_string();
     let before = load::read_text(path)?;
     let text = edit(&before)?;
-    size::require_fits_file(&path.display().to_string(), &text)?;
-    log_warnings(&load::load(&path.display().to_string(), &text)?.warnings);
+    size::require_fits_file(&file, &text)?;
+    log_warnings(&load::load(&file, &text)?.warnings);
 
     if text != before {
         files::rewrite(&path.canonicalize()?, &text)?;
@@ -149,11 +144,7 @@ pub fn rollback(system: &System, number: Option<u64>) -> Result<ChangeOutcome> {
         };
 
         log_warnings(&load::load(ROUTER_TOML, &old.text)?.warnings);
-        Ok(restored_version(
-            old,
-            0,
-            &format!("rollback to {}", old.number),
-        ))
+        Ok(old.restored_as(0, &format!("rollback to {}", old.number)))
     })
 }
 
@@ -175,17 +166,12 @@ pub fn rollback_from(
                 newest.number
             )));
         }
-        if !versions.numbers().contains(&target) {
-            return Err(store::unknown_version_error(&format!(
-                "no version {target}"
-            )));
-        }
 
-        let old = versions.get(target)?;
+        let old = versions.get_requested(target)?;
         let loaded = load::load(ROUTER_TOML, &old.text)?;
         admit(&loaded.router)?;
         log_warnings(&loaded.warnings);
-        Ok(restored_version(&old, 0, note))
+        Ok(old.restored_as(0, note))
     })
 }
 
@@ -195,13 +181,6 @@ fn has_text_of(root: &Sysroot, version: &ConfigVersion, number: u64) -> bool {
         || VersionStore::preferred(root)
             .get(number)
             .is_ok_and(|other| other.text == version.text)
-}
-
-fn restored_version(old: &ConfigVersion, number: u64, note: &str) -> ConfigVersion {
-    ConfigVersion {
-        restores: Some(old.origin()),
-        ..ConfigVersion::new(number, note, &old.text)
-    }
 }
 
 /// Refuses a text that is too large to be stored. That is much quicker than validating it.
@@ -265,15 +244,11 @@ fn commit_through_master(
     master.store(base.number, version)?;
 
     let result = wait_until_active(system, master, number);
-    if result
-        .as_ref()
-        .is_err_and(anyhow::Error::is::<ActivationFailed>)
+    if let Err(error) = &result
+        && error.is::<ActivationFailed>()
     {
-        let version = restored_version(
-            base,
-            number + 1,
-            &format!("version {number} failed in the gateway"),
-        );
+        let note = format!("version {number} failed in the gateway");
+        let version = base.restored_as(number + 1, &note);
         if let Err(error) = master.store(number, version) {
             log::warn!("version {number} is still the newest: {error:#}");
         }
@@ -320,11 +295,7 @@ fn wait_until_active(system: &System, master: &MasterClient, number: u64) -> Res
         Ok(false)
     })?;
 
-    if is_active {
-        Ok(())
-    } else {
-        Err(unreachable_error())
-    }
+    is_active.ok_or_else(unreachable_error)
 }
 
 /// What `cias gateway status` shows.
@@ -369,19 +340,12 @@ impl GatewayStatus {
 
 impl fmt::Display for GatewayStatus {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let version = |number: u64| {
-            if number == 0 {
-                "none known".into()
-            } else {
-                format!("version {number}")
-            }
+        let version = |number: u64| match number {
+            0 => "none known".into(),
+            _ => format!("version {number}"),
         };
-        writeln!(
-            out,
-            "in force: {}\nnewest:   {}",
-            version(self.version),
-            version(self.newest)
-        )?;
+        writeln!(out, "in force: {}", version(self.version))?;
+        writeln!(out, "newest:   {}", version(self.newest))?;
         if let Some(seconds) = self.silent_for {
             writeln!(out, "heard:    {seconds} s ago")?;
         }

@@ -5,6 +5,7 @@ use std::net::Ipv4Addr;
 
 use anyhow::Result;
 use cias_host::outcome::ErrorClass;
+use cias_site::values::parse_digits;
 use toml_edit::{ArrayOfTables, DocumentMut, InlineTable, Item, Table, TableLike, Value};
 
 use super::numbers::Vmid;
@@ -90,14 +91,9 @@ impl RowSelector {
 
 /// Parses a guest's number or its address.
 pub fn parse_guest(input: &str) -> Result<Vmid> {
-    let has_sign_or_leading_zero = input.starts_with(['0', '+']);
-    let by_number = if has_sign_or_leading_zero {
-        None
-    } else {
-        input.parse().ok().and_then(Vmid::new)
-    };
-
-    by_number
+    let number = parse_digits(input).filter(|_| !input.starts_with('0'));
+    number
+        .and_then(Vmid::new)
         .or_else(|| Vmid::from_address(input.parse().ok()?))
         .ok_or_else(|| {
             ErrorClass::BadInput.error(format!("found {input:?}, wanted {}", Vmid::WANTED))
@@ -150,12 +146,8 @@ fn may_have_type_of(key: &str, value: &Value) -> bool {
 /// Parses the text for editing. Only syntax errors are reported.
 pub fn parse(text: &str) -> Result<DocumentMut> {
     text.parse().map_err(|_| {
-        load::findings_error(
-            ROUTER_TOML,
-            &load::validate_text(ROUTER_TOML, text)
-                .err()
-                .unwrap_or_default(),
-        )
+        let findings = load::validate_text(ROUTER_TOML, text).err();
+        load::findings_error(ROUTER_TOML, &findings.unwrap_or_default())
     })
 }
 
@@ -216,11 +208,10 @@ pub(super) fn sync_site_hosts(text: &str, nodes: &[SiteHost], nas: &[SiteHost]) 
         let is_stale = |row: &Table| {
             is_auto(row) && !hosts.iter().any(|host| has_value(row, "node", &host.name))
         };
-        while let Some(index) = find_row(&mut document, table, is_stale)? {
-            // A site always has a node, so an empty list means that it could not be read.
-            if nodes.is_empty() {
-                break;
-            }
+        // A site always has a node, so an empty list means that it could not be read.
+        while let Some(index) = find_row(&mut document, table, is_stale)?
+            && !nodes.is_empty()
+        {
             remove_row(&mut document, table, index)?;
         }
 

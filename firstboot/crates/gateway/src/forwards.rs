@@ -7,7 +7,7 @@ use std::ops::RangeInclusive;
 
 use serde::Serialize;
 
-use super::schema::{AccessLevel, RouterConfig};
+use super::schema::{AccessLevel, MachineKind, RouterConfig};
 
 /// Proxmox VE 3.2 sends a console to these ports of the host in the browser's address bar, so they
 /// cannot lie in a block.
@@ -105,6 +105,17 @@ impl<'r> ForwardTable<'r> {
         }
         forwards.sort_unstable();
         Self { forwards, direct }
+    }
+
+    /// The LAN and the WAN address of each machine that does not leave with the address of its index.
+    pub(crate) fn own_wan_addresses(&self, router: &RouterConfig) -> Vec<(Ipv4Addr, Ipv4Addr)> {
+        let mut pairs = Vec::from_iter(self.direct.iter().map(|it| (it.inside, it.outside)));
+        for machine in &router.machines {
+            if machine.kind == MachineKind::Nas {
+                pairs.extend(router.external.nas.map(|nas| (machine.address, nas)));
+            }
+        }
+        pairs
     }
 }
 

@@ -54,6 +54,15 @@ pub(crate) fn published(router: &RouterConfig) -> BTreeMap<&str, Vec<&MachineRow
     by_name
 }
 
+/// The guest's own WAN address, to which a name of these `machines` leads. A shared name needs the
+/// proxy, which does not listen on such an address.
+pub(crate) fn dedicated_address(machines: &[&MachineRow]) -> Option<Ipv4Addr> {
+    match machines {
+        [only] => only.direct,
+        _ => None,
+    }
+}
+
 /// The names for which the proxy needs a certificate, sorted.
 pub fn proxied(router: &RouterConfig) -> Vec<&str> {
     let mut names: BTreeSet<&str> = router.redirects.iter().map(|row| &*row.domain).collect();
@@ -65,6 +74,18 @@ pub fn proxied(router: &RouterConfig) -> Vec<&str> {
     names.into_iter().collect()
 }
 
+/// Those of the [`proxied`] names that lead to the proxy, and not to a guest's own address.
+pub fn reaching_proxy(router: &RouterConfig) -> Vec<&str> {
+    let published = published(router);
+    let mut names = proxied(router);
+    names.retain(|name| {
+        published
+            .get(name)
+            .is_none_or(|it| dedicated_address(it).is_none())
+    });
+    names
+}
+
 /// The public names, wildcards included, with their addresses.
 pub fn public_records(router: &RouterConfig) -> Vec<HostRecord> {
     let host = |name: &str, address| HostRecord {
@@ -72,27 +93,15 @@ pub fn public_records(router: &RouterConfig) -> Vec<HostRecord> {
         names: vec![name.to_owned()],
     };
     let gateway_address = router.external.pve;
-    let mut hosts = vec![host(
-        &format!("{}.{}", router.dns.nameserver, router.site.domain),
-        gateway_address,
-    )];
+    let nameserver = format!("{}.{}", router.dns.nameserver, router.site.domain);
+    let mut hosts = vec![host(&nameserver, gateway_address)];
 
     for (name, machines) in published(router) {
-        // A shared name needs the proxy, which does not listen on a guest's own address.
-        let direct = if let [only] = machines[..] {
-            only.direct
-        } else {
-            None
-        };
-        let first_wan_address = || {
-            machines
-                .iter()
-                .find_map(|machine| machine.wan_address(&router.external))
-        };
-        hosts.push(host(
-            name,
-            direct.or_else(first_wan_address).unwrap_or(gateway_address),
-        ));
+        let mut wan_addresses = machines
+            .iter()
+            .filter_map(|it| it.wan_address(&router.external));
+        let address = dedicated_address(&machines).or_else(|| wan_addresses.next());
+        hosts.push(host(name, address.unwrap_or(gateway_address)));
     }
 
     for row in &router.redirects {

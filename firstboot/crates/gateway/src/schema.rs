@@ -196,6 +196,13 @@ pub struct DhcpSection {
     pub(crate) authoritative: bool,
 }
 
+impl DhcpSection {
+    pub(crate) fn is_in_pool(&self, address: Ipv4Addr) -> bool {
+        self.pool
+            .is_some_and(|(first, last)| (first..=last).contains(&address))
+    }
+}
+
 /// `[dns]`
 #[derive(Debug, Serialize)]
 pub struct DnsSection {

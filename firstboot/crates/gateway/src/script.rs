@@ -12,7 +12,7 @@ use anyhow::{Context, Result};
 use cias_host::outcome::ErrorClass;
 use cias_host::system::{Sysroot, System};
 use cias_host::{files, text};
-use cias_site::values::{accept_if, address};
+use cias_site::values::{accept_if, address, is_lower_case_of};
 
 use super::administrators::{self, unix_accounts};
 use super::appliance::{self, ActivationFailed};
@@ -105,37 +105,32 @@ fn parse_action<'a>(name: &str, args: &'a [String]) -> Result<ScriptAction<'a>> 
     let parse_index = |input: &str| parse_argument("INDEX", input, values::guest_index);
 
     let args: Vec<&str> = args.iter().map(String::as_str).collect();
-    Ok(match (name, &args[..]) {
+    let change = match (name, &args[..]) {
         (_, ["--help" | "-h"]) => return Err(usage_error(name)),
-        (CREATE_USER, [user]) => ScriptAction::CreateUser(user),
-        (SETUP_IP_PROXMOX, [ip, netmask, router]) => {
-            ScriptAction::SetAddress(WanAddressChange::Gateway {
-                address: parse_ip(ip)?,
-                prefix: parse_mask(netmask)?,
-                router: parse_argument("GATEWAY", router, address)?,
-            })
-        }
-        (SETUP_IP_NAS, [ip, rest @ ..]) if rest.len() <= 1 => {
-            ScriptAction::SetAddress(WanAddressChange::Nas {
-                address: parse_ip(ip)?,
-                prefix: parse_optional_mask(rest)?,
-            })
-        }
-        (SETUP_IP_VM, [index, "-"]) => ScriptAction::SetAddress(WanAddressChange::Guests {
+        (CREATE_USER, [user]) => return Ok(ScriptAction::CreateUser(user)),
+        (DEV_CLEAN, []) => return Ok(ScriptAction::Clean),
+        (SETUP_IP_PROXMOX, [ip, netmask, router]) => WanAddressChange::Gateway {
+            address: parse_ip(ip)?,
+            prefix: parse_mask(netmask)?,
+            router: parse_argument("GATEWAY", router, address)?,
+        },
+        (SETUP_IP_NAS, [ip, rest @ ..]) if rest.len() <= 1 => WanAddressChange::Nas {
+            address: parse_ip(ip)?,
+            prefix: parse_optional_mask(rest)?,
+        },
+        (SETUP_IP_VM, [index, "-"]) => WanAddressChange::Guests {
             index: parse_index(index)?,
             address: None,
             prefix: None,
-        }),
-        (SETUP_IP_VM, [index, ip, rest @ ..]) if rest.len() <= 1 => {
-            ScriptAction::SetAddress(WanAddressChange::Guests {
-                index: parse_index(index)?,
-                address: Some(parse_ip(ip)?),
-                prefix: parse_optional_mask(rest)?,
-            })
-        }
-        (DEV_CLEAN, []) => ScriptAction::Clean,
+        },
+        (SETUP_IP_VM, [index, ip, rest @ ..]) if rest.len() <= 1 => WanAddressChange::Guests {
+            index: parse_index(index)?,
+            address: Some(parse_ip(ip)?),
+            prefix: parse_optional_mask(rest)?,
+        },
         _ => return Err(usage_error(name)),
-    })
+    };
+    Ok(ScriptAction::SetAddress(change))
 }
 
 fn usage_error(name: &str) -> anyhow::Error {
@@ -225,9 +220,7 @@ fn with_address(text: &str, change: WanAddressChange) -> Result<String> {
 pub(crate) fn user_name(text: &str) -> Result<String, String> {
     let is_valid = text.len() <= 32
         && text.starts_with(|c: char| c.is_ascii_lowercase())
-        && text
-            .chars()
-            .all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || "-_".contains(c));
+        && is_lower_case_of(text, "-_");
     accept_if(
         is_valid,
         text,
@@ -267,33 +260,15 @@ fn create_user(system: &System, user: &str, is_zentyal: bool, input: impl BufRea
 
 /// Removes what a clone of this machine must not inherit. `router.toml` and its versions stay.
 fn clean_for_cloning(root: &Sysroot) -> Result<()> {
-    let homes = root
-        .list_dir("/home")
-        .into_iter()
-        .map(|name| format!("/home/{name}"))
-        .chain(["/root".into()]);
-    let mut to_remove: Vec<String> = homes.map(|home| format!("{home}/.bash_history")).collect();
-    for (directory, matches) in [
-        (
-            "/etc/ssh",
-            (|name| name.starts_with("ssh_host_")) as fn(&str) -> bool,
-        ),
-        ("/var/cache/apt", |name| name.ends_with("cache.bin")),
-        ("/var/cache/apt/archives", |name| {
-            name.rsplit('.').next() == Some("deb")
-        }),
-    ] {
-        to_remove.extend(
-            root.list_dir(directory)
-                .into_iter()
-                .filter(|name| matches(name))
-                .map(|name| format!("{directory}/{name}")),
-        );
+    for name in root.list_dir("/home") {
+        files::remove(&root.path(&format!("/home/{name}/.bash_history")))?;
     }
-
-    for path in to_remove {
-        files::remove(&root.path(&path))?;
-    }
+    files::remove(&root.path("/root/.bash_history"))?;
+    remove_matching(root, "/etc/ssh", |name| name.starts_with("ssh_host_"))?;
+    remove_matching(root, "/var/cache/apt", |name| name.ends_with("cache.bin"))?;
+    remove_matching(root, "/var/cache/apt/archives", |name| {
+        name.rsplit('.').next() == Some("deb")
+    })?;
 
     for path in [
         "/etc/machine-id",
@@ -303,6 +278,13 @@ fn clean_for_cloning(root: &Sysroot) -> Result<()> {
         truncate_all(root, path)?;
     }
     truncate_all(root, "/var/log")
+}
+
+fn remove_matching(root: &Sysroot, directory: &str, matches: fn(&str) -> bool) -> Result<()> {
+    for name in root.list_dir(directory).iter().filter(|name| matches(name)) {
+        files::remove(&root.path(&format!("{directory}/{name}")))?;
+    }
+    Ok(())
 }
 
 /// Truncates a file, or all files below a directory: daemons need their logs to exist. Links are

@@ -3,7 +3,6 @@
 //! Every node listens on the VIP, even without having it, so that a new Master answers as soon as
 //! the address has moved.
 
-use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddrV4, TcpListener, TcpStream};
 use std::os::fd::{AsFd, AsRawFd};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -18,12 +17,12 @@ use nix::sys::socket::{self, AddressFamily, Backlog, SockFlag, SockType, Sockadd
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+use super::administrators;
 use super::certificates::{self, InstallReport};
 use super::sealed::Sealed;
 use super::store::{self, GatewayReport, ROUTER_TOML};
 use super::version_store::{ConfigVersion, VersionId, VersionStore};
 use super::wire::{self, GATEWAY_SERVICE_PORT, GatewayRequest};
-use super::{administrators, load};
 
 /// How often a node checks for a new version to copy.
 const MIRROR_INTERVAL: Duration = Duration::from_secs(3);
@@ -59,7 +58,8 @@ struct ServerState {
     /// The checksum of the newest version's file and that version's id, so that a poll need not
     /// unpack a large file every second.
     newest_id: Option<(String, VersionId)>,
-    open_connections: BTreeMap<IpAddr, usize>,
+    /// The peer of each open connection.
+    connected_peers: Vec<IpAddr>,
 }
 
 struct GatewayServer {
@@ -123,10 +123,8 @@ fn listen(vip: Ipv4Addr) -> Result<TcpListener> {
     let fd = socket::socket(AddressFamily::Inet, SockType::Stream, flags, None)?;
     socket::setsockopt(&fd, sockopt::ReuseAddr, &true)?;
     socket::setsockopt(&fd, sockopt::IpFreebind, &true)?;
-    socket::bind(
-        fd.as_raw_fd(),
-        &SockaddrIn::from(SocketAddrV4::new(vip, GATEWAY_SERVICE_PORT)),
-    )?;
+    let address = SocketAddrV4::new(vip, GATEWAY_SERVICE_PORT);
+    socket::bind(fd.as_raw_fd(), &SockaddrIn::from(address))?;
     socket::listen(&fd, Backlog::new(64)?)?;
     Ok(fd.into())
 }
@@ -139,14 +137,13 @@ struct ConnectionSlot {
 
 impl ConnectionSlot {
     fn acquire(server: &Arc<GatewayServer>, peer: IpAddr) -> Option<Self> {
-        let mut state = server.state();
-        let peer_connections = state.open_connections.get(&peer).copied().unwrap_or(0);
-        let connections: usize = state.open_connections.values().sum();
-        if peer_connections >= MAX_CONNECTIONS_PER_PEER || connections >= MAX_CONNECTIONS {
+        let peers = &mut server.state().connected_peers;
+        let peer_connections = peers.iter().filter(|other| **other == peer).count();
+        if peer_connections >= MAX_CONNECTIONS_PER_PEER || peers.len() >= MAX_CONNECTIONS {
             return None;
         }
 
-        *state.open_connections.entry(peer).or_default() += 1;
+        peers.push(peer);
         Some(Self {
             server: Arc::clone(server),
             peer,
@@ -156,22 +153,16 @@ impl ConnectionSlot {
 
 impl Drop for ConnectionSlot {
     fn drop(&mut self) {
-        let mut state = self.server.state();
-        state
-            .open_connections
-            .entry(self.peer)
-            .and_modify(|count| *count -= 1);
-        state.open_connections.retain(|_, count| *count > 0);
+        let peers = &mut self.server.state().connected_peers;
+        if let Some(index) = peers.iter().position(|peer| *peer == self.peer) {
+            peers.swap_remove(index);
+        }
     }
 }
 
 impl GatewayServer {
     fn state(&self) -> MutexGuard<'_, ServerState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn newest(&self) -> Result<ConfigVersion> {
-        store::newest(&self.root)?.ok_or_else(store::no_version_error)
     }
 
     fn newest_id(&self) -> Result<VersionId> {
@@ -183,7 +174,7 @@ impl GatewayServer {
             return Ok(id);
         }
 
-        let id = self.newest()?.id();
+        let id = store::require_newest(&self.root)?.id();
         self.state().newest_id = checksum.map(|checksum| (checksum, id.clone()));
         Ok(id)
     }
@@ -199,12 +190,9 @@ impl GatewayServer {
     fn handle(&self, key: &str, request: GatewayRequest) -> Result<Value> {
         Ok(match request {
             GatewayRequest::Poll { has, failed } => json!(self.handle_poll(&has, failed)?),
-            GatewayRequest::Newest => json!(self.newest()?),
+            GatewayRequest::Newest => json!(store::require_newest(&self.root)?),
             GatewayRequest::Store { base, version } => {
-                let named = load::load(ROUTER_TOML, &version.text)?
-                    .router
-                    .lan
-                    .master_vip;
+                let named = version.router()?.lan.master_vip;
                 if named != self.vip {
                     return Err(ErrorClass::BadInput.error(format!(
                         "{ROUTER_TOML}: lan.master_vip: found {named}, wanted {}, the network.vip of site.toml",
@@ -212,11 +200,8 @@ impl GatewayServer {
                     )));
                 }
                 store::add(&self.root, base, &version)?;
-                log::info!(
-                    "gateway: stored version {} of {ROUTER_TOML}: {}",
-                    version.number,
-                    version.note
-                );
+                let ConfigVersion { number, note, .. } = version;
+                log::info!("gateway: stored version {number} of {ROUTER_TOML}: {note}");
                 Value::Null
             }
             GatewayRequest::Progress => {
@@ -273,10 +258,8 @@ impl GatewayServer {
             newest = self.newest_id()?;
         }
 
-        let is_due = newest.number > active.number
-            && failed
-                .as_ref()
-                .is_none_or(|(failed_number, _)| *failed_number != newest.number);
+        let failed_number = failed.as_ref().map(|(number, _)| *number);
+        let is_due = newest.number > active.number && failed_number != Some(newest.number);
         let report = GatewayReport {
             version: active.number,
             failed,
@@ -285,7 +268,9 @@ impl GatewayServer {
             store::save_report(&self.root, &report)?;
         }
 
-        let due = is_due.then(|| self.newest()).transpose()?;
+        let due = is_due
+            .then(|| store::require_newest(&self.root))
+            .transpose()?;
         let mut state = self.state();
         state.last_poll = Some(Instant::now());
         state.progress.report = Some(report);
@@ -298,12 +283,9 @@ impl GatewayServer {
     /// Stores the newest version again after the cluster has lost versions, because the VM accepts
     /// only numbers above that of its `active` one.
     fn renumber_above(&self, active: &VersionId) -> Result<()> {
-        let newest = self.newest()?;
+        let newest = store::require_newest(&self.root)?;
         let note = "renumbered: the gateway was ahead";
-        let renumbered = ConfigVersion {
-            restores: Some(newest.origin()),
-            ..ConfigVersion::new(active.number + 1, note, &newest.text)
-        };
+        let renumbered = newest.restored_as(active.number + 1, note);
         store::add(&self.root, newest.number, &renumbered)
     }
 }

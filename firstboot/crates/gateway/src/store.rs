@@ -33,6 +33,16 @@ pub(super) struct Handover {
     pub(crate) version: ConfigVersion,
 }
 
+impl Handover {
+    /// The key and the newest version that this machine knows.
+    pub(super) fn read(root: &Sysroot) -> Result<Self> {
+        let versions = VersionStore::preferred(root);
+        let both = versions.key().zip(versions.newest()?);
+        let (key, version) = both.ok_or_else(no_version_error)?;
+        Ok(Self { key, version })
+    }
+}
+
 pub(super) fn no_version_error() -> anyhow::Error {
     ErrorClass::BadInput.error(
         "there is no version of router.toml on this machine: name a file, or run this in \
@@ -51,6 +61,11 @@ pub fn newest(root: &Sysroot) -> Result<Option<ConfigVersion>> {
     VersionStore::preferred(root).newest()
 }
 
+/// As [`newest`], where there must be one.
+pub(super) fn require_newest(root: &Sysroot) -> Result<ConfigVersion> {
+    newest(root)?.ok_or_else(no_version_error)
+}
+
 /// The number of the newest version, or 0. This is cheaper to read than the version.
 pub fn newest_number(root: &Sysroot) -> u64 {
     VersionStore::preferred(root).newest_number()
@@ -59,11 +74,8 @@ pub fn newest_number(root: &Sysroot) -> u64 {
 /// All versions that this machine knows, the oldest first.
 pub fn versions(root: &Sysroot) -> Result<Vec<ConfigVersion>> {
     let versions = VersionStore::preferred(root);
-    versions
-        .numbers()
-        .into_iter()
-        .map(|number| versions.get(number))
-        .collect()
+    let numbers = versions.numbers().into_iter();
+    numbers.map(|number| versions.get(number)).collect()
 }
 
 /// Creates the key and stores `text` as version 1, unless the site has a version. Returns the
@@ -138,12 +150,7 @@ pub(super) fn add(root: &Sysroot, base: u64, version: &ConfigVersion) -> Result<
 
 /// The key and the newest version, as `cias gateway adopt` reads them. The result is a secret.
 pub fn handover(root: &Sysroot) -> Result<Vec<u8>> {
-    let versions = VersionStore::preferred(root);
-    let (key, version) = versions
-        .key()
-        .zip(versions.newest()?)
-        .ok_or_else(no_version_error)?;
-    Ok(serde_json::to_vec(&Handover { key, version })?)
+    Ok(serde_json::to_vec(&Handover::read(root)?)?)
 }
 
 /// The gateway VM's last report to this node as the Master.
@@ -170,10 +177,8 @@ pub(super) fn mirror_with_certificates(root: &Sysroot) -> Result<()> {
     let Ok(shared) = VersionStore::shared(root) else {
         return Ok(());
     };
-    certificates::storage::mirror(
-        &shared.certificate_files(),
-        &VersionStore::local(root).certificate_files(),
-    )
+    let local = VersionStore::local(root);
+    certificates::storage::mirror(&shared.certificate_files(), &local.certificate_files())
 }
 
 /// Copies newer versions from the cluster to this node, or back. The caller holds the store lock.

@@ -12,9 +12,10 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use super::ROUTER_TOML_PATH;
+use super::load::{self, RouterConfig};
 use super::numbered_files::{self, NumberedFiles};
 use super::size::CompressedSize;
-use super::store::ROUTER_TOML;
+use super::store::{self, ROUTER_TOML};
 
 const MAX_VERSIONS: usize = 10;
 
@@ -44,6 +45,18 @@ impl ConfigVersion {
             restores: None,
             text: text.to_owned(),
         }
+    }
+
+    /// A new version with the text of this one.
+    pub(super) fn restored_as(&self, number: u64, note: &str) -> Self {
+        Self {
+            restores: Some(self.origin()),
+            ..Self::new(number, note, &self.text)
+        }
+    }
+
+    pub(super) fn router(&self) -> Result<RouterConfig> {
+        Ok(load::load(ROUTER_TOML, &self.text)?.router)
     }
 
     /// The version that first had this text.
@@ -122,6 +135,16 @@ impl<'r> VersionStore<'r> {
         self.version_files().read(number)
     }
 
+    /// As [`Self::get`], for a number that the user has given.
+    pub(crate) fn get_requested(&self, number: u64) -> Result<ConfigVersion> {
+        if !self.numbers().contains(&number) {
+            return Err(store::unknown_version_error(&format!(
+                "no version {number}"
+            )));
+        }
+        self.get(number)
+    }
+
     /// Tells whether the newest version has changed, without unpacking it.
     pub(crate) fn newest_checksum(&self) -> Option<String> {
         self.version_files().checksum(self.newest_number())
@@ -129,10 +152,8 @@ impl<'r> VersionStore<'r> {
 
     /// The version with the highest number.
     pub(crate) fn newest(&self) -> Result<Option<ConfigVersion>> {
-        self.numbers()
-            .pop()
-            .map(|number| self.get(number))
-            .transpose()
+        let number = self.numbers().pop();
+        number.map(|number| self.get(number)).transpose()
     }
 
     /// Adds a version, and drops the oldest beyond the limits.
@@ -204,10 +225,8 @@ impl<'r> VersionStore<'r> {
             self.version_files().remove_all()?;
             self.certificate_files().remove_all()?;
             if self.root.exists(ROUTER_TOML_PATH) {
-                files::rename(
-                    &self.root.path(ROUTER_TOML_PATH),
-                    &self.root.path(ROUTER_TOML_PATH).with_extension("toml.old"),
-                )?;
+                let copy = self.root.path(ROUTER_TOML_PATH);
+                files::rename(&copy, &copy.with_extension("toml.old"))?;
             }
         }
 

@@ -12,20 +12,11 @@ const HEADER_PREFIX: &str = "# cias: version ";
 
 /// The version `number`, or the newest, as a working copy that can be edited and applied.
 pub fn text_for_editing(root: &Sysroot, number: Option<u64>) -> Result<String> {
-    let versions = VersionStore::preferred(root);
-    match number {
-        None => versions
-            .newest()?
-            .as_ref()
-            .map(with_header)
-            .ok_or_else(store::no_version_error),
-        Some(number) if versions.numbers().contains(&number) => {
-            Ok(with_header(&versions.get(number)?))
-        }
-        Some(number) => Err(store::unknown_version_error(&format!(
-            "no version {number}"
-        ))),
-    }
+    let version = match number {
+        Some(number) => VersionStore::preferred(root).get_requested(number)?,
+        None => store::require_newest(root)?,
+    };
+    Ok(with_header(&version))
 }
 
 fn with_header(version: &ConfigVersion) -> String {

@@ -6,6 +6,7 @@
 //! failed. The calls are those of `main/network/src/EBox/Network.pm`, its `GatewayTable`, and the
 //! firewall's `RedirectsTable`.
 
+use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
@@ -46,13 +47,8 @@ pub(crate) fn is_zentyal(root: &Sysroot) -> bool {
 pub(crate) fn set_wan_address(system: &System, change: WanAddressChange) -> Result<()> {
     let root = &system.root;
     let router = if root.exists(ROUTER_TOML_PATH) {
-        Some(
-            load::load(
-                ROUTER_TOML_PATH,
-                &load::read_text(&root.path(ROUTER_TOML_PATH))?,
-            )?
-            .router,
-        )
+        let text = load::read_text(&root.path(ROUTER_TOML_PATH))?;
+        Some(load::load(ROUTER_TOML_PATH, &text)?.router)
     } else {
         None
     };
@@ -62,10 +58,8 @@ pub(crate) fn set_wan_address(system: &System, change: WanAddressChange) -> Resu
         return Ok(());
     };
     run_global_action(system, "revokeAllModules")?;
-    Err(ActivationFailed(format!(
-        "Zentyal refused it, and the change is revoked: {error:#}"
-    ))
-    .into())
+    let message = format!("Zentyal refused it, and the change is revoked: {error:#}");
+    Err(ActivationFailed(message).into())
 }
 
 fn run_and_save(system: &System, calls: &[String]) -> Result<()> {
@@ -179,19 +173,17 @@ fn redirect_calls(router: &RouterConfig, index: u8, forward: &PortForward) -> Ve
             "source_selected => 'source_ipaddr', source_ipaddr_ip => '{ip}', source_ipaddr_mask => {mask}"
         )
     };
-    let mut sources: Vec<String> = match forward.level {
-        AccessLevel::Public => vec!["source_selected => 'source_any'".into()],
-        AccessLevel::Workplace => router
-            .lists
+    let lists = &router.lists;
+    let sources: BTreeSet<String> = match forward.level {
+        AccessLevel::Public => ["source_selected => 'source_any'".into()].into(),
+        AccessLevel::Workplace => lists
             .workplace
             .iter()
-            .chain(&router.lists.admin)
+            .chain(&lists.admin)
             .map(from)
             .collect(),
-        AccessLevel::Admin => router.lists.admin.iter().map(from).collect(),
+        AccessLevel::Admin => lists.admin.iter().map(from).collect(),
     };
-    sources.sort();
-    sources.dedup();
 
     let PortForward {
         outside,

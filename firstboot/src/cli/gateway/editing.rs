@@ -10,9 +10,8 @@ use cias_host::system::System;
 use clap::{Args, Subcommand};
 use toml_edit::Value;
 
-use super::change_help;
+use super::{change_help, print_display};
 use crate::cli::OutputArgs;
-use crate::cli::print::print;
 
 #[derive(Debug, Subcommand)]
 pub enum EditCommand {
@@ -155,7 +154,7 @@ impl EditArgs {
             system.root.require_root("cias gateway")?;
             change::edit(system, &format!("{verb} {row}"), edit)?
         };
-        print(self.output.json, &done, || done.to_string())
+        print_display(self.output.json, &done)
     }
 }
 
@@ -170,11 +169,8 @@ pub(super) fn dispatch(system: &System, command: EditCommand) -> Result<()> {
         } => {
             let row = RowSelector::guest(&vmid)?;
             let mac = choose_mac(system, &editing, &vmid, mac)?;
-            editing.run(
-                system,
-                &row,
-                &[("domain", domain), ("mac", mac), ("direct", direct)],
-            )
+            let named = [("domain", domain), ("mac", mac), ("direct", direct)];
+            editing.run(system, &row, &named)
         }
         EditCommand::Nas {
             editing,
@@ -201,11 +197,8 @@ pub(super) fn dispatch(system: &System, command: EditCommand) -> Result<()> {
         } => {
             editing.set.extend(string_or_list("mx", &mx));
             editing.set.extend(string_or_list("txt", &txt));
-            editing.run(
-                system,
-                &RowSelector::record(&domain)?,
-                &[("ip", ip), ("cname", cname)],
-            )
+            let row = RowSelector::record(&domain)?;
+            editing.run(system, &row, &[("ip", ip), ("cname", cname)])
         }
     }
 }

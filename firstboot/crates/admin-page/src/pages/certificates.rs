@@ -23,11 +23,8 @@ pub(super) fn show_list(visit: &Visit, error: Option<&str>) -> Result<Response> 
     let search = Search::of(visit);
     let mut matching = Vec::new();
     for certificate in &state.list.certificates {
-        if search.matches(&format!(
-            "{} {}",
-            certificate.name,
-            certificate.dns_names.join(" ")
-        )) {
+        let text = format!("{} {}", certificate.name, certificate.dns_names.join(" "));
+        if search.matches(&text) {
             matching.push((certificate, state.badge(&certificate.name)));
         }
     }
@@ -118,10 +115,8 @@ pub(super) fn remove(visit: &Visit, fields: &PostedFields) -> Result<Response> {
 
 pub(super) fn renew(visit: &Visit, fields: &PostedFields) -> Result<Response> {
     let name = filled(fields, "name");
-    let action = format!(
-        "request the renewal of {}",
-        name.unwrap_or("what has failed")
-    );
+    let subject = name.unwrap_or("what has failed");
+    let action = format!("request the renewal of {subject}");
     match certificates::renew(&visit.server.root, name) {
         Ok(()) => Ok(confirm(visit, &action, &[])),
         Err(error) => {

@@ -54,8 +54,7 @@ impl LoginForm {
 
     fn render(&self, server: &AdminServer, error: &str, status: StatusCode) -> Result<Response> {
         let values = context! { form => Serde(self), error => Serde(&error), frame => () };
-        let page = server.templates.render("login.html", values)?;
-        Ok(Response::html(page).with_status(status))
+        Ok(server.render("login.html", values)?.with_status(status))
     }
 }
 
@@ -115,14 +114,11 @@ pub(crate) fn respond(
     }
 
     let password = fields.get("password").map_or("", String::as_str);
-    match authenticate(server, &form.user, password, client)? {
-        Some(account) => start_session(server, account, client, form),
-        None => form.render(
-            server,
-            "Wrong user name or password.",
-            StatusCode::FORBIDDEN,
-        ),
-    }
+    let Some(account) = authenticate(server, &form.user, password, client)? else {
+        let error = "Wrong user name or password.";
+        return form.render(server, error, StatusCode::FORBIDDEN);
+    };
+    start_session(server, account, client, form)
 }
 
 fn authenticate(

@@ -7,7 +7,7 @@ use cias_web::Response;
 use minijinja::context;
 use minijinja::value::Serde;
 
-use super::versions::VersionSummary;
+use super::versions;
 use crate::certificate_state::CertificateState;
 use crate::tables::ENTRY_TABLES;
 use crate::visit::Visit;
@@ -48,7 +48,7 @@ pub(super) fn show(visit: &Visit) -> Result<Response> {
         warning_count => snapshot.warnings.len(),
         problem => Serde(GatewayStatus::read(root)?.problem),
         lease_count => leases::list(root)?.len(),
-        versions => Serde(VersionSummary::all(visit)?),
+        versions => versions::summaries(visit)?,
         master_ports => Serde(&snapshot.master_ports),
         lan_address => Serde(&router.lan.address.address),
         upstream_router => Serde(&router.wan.gateway),

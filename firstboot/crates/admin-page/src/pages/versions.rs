@@ -4,9 +4,8 @@ use anyhow::Result;
 use cias_gateway::change;
 use cias_gateway::store::{self, ConfigVersion};
 use cias_web::Response;
-use minijinja::context;
 use minijinja::value::Serde;
-use serde::Serialize;
+use minijinja::{Value, context};
 
 use super::diff::Diff;
 use crate::review::{self, Review};
@@ -14,32 +13,20 @@ use crate::visit::{PostedFields, Visit};
 
 const NO_SUCH_VERSION: &str = "There is no such version. The gateway keeps only the last ten.";
 
-#[derive(Serialize)]
-pub(super) struct VersionSummary {
-    number: u64,
-    time: String,
-    note: String,
+/// A version without its text.
+fn summary(version: &ConfigVersion) -> Value {
+    context! { number => version.number, time => &version.time, note => &version.note }
 }
 
-impl VersionSummary {
-    fn of(version: &ConfigVersion) -> Self {
-        Self {
-            number: version.number,
-            time: version.time.clone(),
-            note: version.note.clone(),
-        }
-    }
-
-    /// The stored versions, the newest first.
-    pub(super) fn all(visit: &Visit) -> Result<Vec<Self>> {
-        let versions = store::versions(&visit.server.root)?;
-        Ok(versions.iter().rev().map(Self::of).collect())
-    }
+/// The stored versions, the newest first.
+pub(super) fn summaries(visit: &Visit) -> Result<Value> {
+    let versions = store::versions(&visit.server.root)?;
+    Ok(versions.iter().rev().map(summary).collect())
 }
 
 pub(super) fn show_list(visit: &Visit) -> Result<Response> {
-    let versions = VersionSummary::all(visit)?;
-    visit.render("versions.html", context! { versions => Serde(&versions) })
+    let versions = summaries(visit)?;
+    visit.render("versions.html", context! { versions })
 }
 
 /// Shows what a version has changed. The oldest is compared with an empty file.
@@ -53,7 +40,7 @@ pub(super) fn show_one(visit: &Visit) -> Result<Response> {
     let values = context! {
         is_rollback => false,
         error => (),
-        version => Serde(VersionSummary::of(version)),
+        version => summary(version),
         base => previous.map(|previous| previous.number),
         diff => Serde(Diff::between(previous.map_or("", |previous| &previous.text), &version.text)),
     };
@@ -71,7 +58,7 @@ pub(super) fn show_rollback(visit: &Visit, error: Option<&str>) -> Result<Respon
         is_rollback => true,
         warnings => Serde(Review::preview(visit, &active.text, &version.text)),
         error => Serde(&error),
-        version => Serde(VersionSummary::of(version)),
+        version => summary(version),
         base => active.number,
         diff => Serde(Diff::between(&active.text, &version.text)),
     };

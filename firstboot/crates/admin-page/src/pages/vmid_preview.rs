@@ -55,8 +55,6 @@ impl VmidPreview {
 /// A fragment for the page's script.
 pub(super) fn show(visit: &Visit) -> Result<Response> {
     let preview = VmidPreview::of(&visit.parameter("vmid"), &visit.snapshot.router);
-    let templates = &visit.server.templates;
-    let fragment =
-        templates.render("vmid-preview.html", context! { preview => Serde(&preview) })?;
-    Ok(Response::html(fragment))
+    let values = context! { preview => Serde(&preview) };
+    visit.server.render("vmid-preview.html", values)
 }

@@ -73,12 +73,7 @@ fn shared_names(active: &RouterConfig, new: &RouterConfig) -> Vec<String> {
         let Some(before) = active_names.get(name) else {
             continue;
         };
-        let is_new = |machine: &&MachineRow| {
-            before
-                .owners
-                .iter()
-                .all(|old| old.address != machine.address)
-        };
+        let is_new = |new: &&MachineRow| before.owners.iter().all(|old| old.address != new.address);
 
         let is_shared = after.owners.len() > 1;
         if is_shared && after.owners.iter().any(is_new) {

@@ -8,15 +8,16 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use anyhow::Result;
+use cias_gateway::appliance::rotate_log;
 use cias_host::clock;
+use cias_host::logging::{self, LogScope};
 use cias_host::runner::HostRunner;
 use cias_host::system::{Sysroot, System};
 use cias_web::layout::{PageTemplates, SECURITY_HEADERS};
 use cias_web::{Method, Request, Response, StatusCode};
-use minijinja::context;
+use minijinja::{Value, context};
 
 use crate::certificate_state::CertificateCache;
-use crate::log_file::{self, LOG_FILE};
 use crate::login::accounts::Account;
 use crate::login::rate_limit::LoginRateLimit;
 use crate::login::sessions::{Session, SessionStore};
@@ -26,9 +27,28 @@ use crate::snapshot::SnapshotCache;
 use crate::visit::{Visit, posted_fields, request_target};
 use crate::{pages, templates};
 
+/// The log of logins and changes, each with its time, user and address.
+const LOG_FILE: &str = "/var/log/cias-admin-page.log";
+
+/// The log is rotated once it has this size.
+const MAX_LOG_BYTES: u64 = 2 << 20;
+
+static ROTATION_LOCK: Mutex<()> = Mutex::new(());
+
+/// Sends the calling thread's lines to the log, after rotating it if it is full. Each request opens
+/// the log for itself, so a rotation loses no line.
+pub(crate) fn open_log(root: &Sysroot) -> Result<LogScope> {
+    let _lock = ROTATION_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
+    let path = root.path(LOG_FILE);
+    if path.metadata().is_ok_and(|log| log.len() >= MAX_LOG_BYTES) {
+        rotate_log(root, LOG_FILE)?;
+    }
+    logging::to_file(&path)
+}
+
 pub(crate) struct AdminServer {
     pub(crate) root: Sysroot,
-    pub(crate) templates: PageTemplates,
+    templates: PageTemplates,
     pub(crate) find_address_holders: FindAddressHolders,
     pub(crate) certificates: CertificateCache,
     runner: HostRunner<'static>,
@@ -60,6 +80,10 @@ impl AdminServer {
         System::new(self.root.clone(), &self.runner)
     }
 
+    pub(crate) fn render(&self, template: &str, values: Value) -> Result<Response> {
+        Ok(Response::html(self.templates.render(template, values)?))
+    }
+
     pub(crate) fn sessions(&self) -> MutexGuard<'_, SessionStore> {
         self.sessions.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -72,7 +96,7 @@ impl AdminServer {
 
     pub(crate) fn handle(&self, request: &Request) -> Response {
         // A full disk must not lock the administrators out.
-        let log = log_file::open(&self.root);
+        let log = open_log(&self.root);
         if let Err(error) = &log {
             log::warn!("admin page: {error:#}");
         }
@@ -155,8 +179,8 @@ impl AdminServer {
 
     fn refuse(&self, message: &str) -> Result<Response> {
         let values = context! { heading => "Refused", message, frame => () };
-        let page = self.templates.render("message.html", values)?;
-        Ok(Response::html(page).with_status(StatusCode::FORBIDDEN))
+        let page = self.render("message.html", values)?;
+        Ok(page.with_status(StatusCode::FORBIDDEN))
     }
 }
 

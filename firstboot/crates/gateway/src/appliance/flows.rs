@@ -13,7 +13,7 @@ use cias_host::system::System;
 use ipnet::Ipv4Net;
 
 use crate::forwards::{ForwardTable, PortForward};
-use crate::schema::{AccessLevel, MachineKind, RouterConfig};
+use crate::schema::{AccessLevel, RouterConfig};
 
 const CONNTRACK: &str = "conntrack";
 
@@ -70,17 +70,7 @@ impl<'r> Translations<'r> {
     fn of(router: &'r RouterConfig) -> Result<Self> {
         let table = ForwardTable::of(router);
 
-        let mut own_wan_addresses = HashMap::new();
-        for machine in &router.machines {
-            if machine.kind == MachineKind::Nas
-                && let Some(address) = router.external.nas
-            {
-                own_wan_addresses.insert(machine.address, address);
-            }
-        }
-        for direct in &table.direct {
-            own_wan_addresses.insert(direct.inside, direct.outside);
-        }
+        let own_wan_addresses = HashMap::from_iter(table.own_wan_addresses(router));
 
         Ok(Self {
             router,
@@ -143,11 +133,9 @@ impl<'r> Translations<'r> {
         let (wan, lan) = (flow.destination, flow.translated_destination);
 
         // Ranges do not overlap, so only the last one that starts at or below the port can match.
-        let end = self
-            .table
-            .forwards
-            .partition_point(|forward| forward.outside <= wan);
-        let forward = self.table.forwards[..end]
+        let forwards = &self.table.forwards;
+        let end = forwards.partition_point(|forward| forward.outside <= wan);
+        let forward = forwards[..end]
             .iter()
             .rev()
             .take_while(|forward| forward.outside.ip() == wan.ip())

@@ -103,10 +103,6 @@ fn reconciled(old_text: &str, router: &RouterConfig, is_file_current: bool) -> R
         }
     }
     let taken: HashSet<Ipv4Addr> = router.machines.iter().map(|row| row.address).collect();
-    let is_in_pool = |address| {
-        let pool = router.dhcp.pool;
-        pool.is_some_and(|(first, last)| (first..=last).contains(&address))
-    };
 
     // Unless dnsmasq is authoritative, it tells a guest whose lease it has lost to drop its
     // address. So each entry then gets a lease in advance.
@@ -117,7 +113,7 @@ fn reconciled(old_text: &str, router: &RouterConfig, is_file_current: bool) -> R
             // An old lease may end before its guest renews it, so a reservation replaces it.
             Some(_) if reserves && !is_file_current => false,
             Some(address) => *address == lease.address,
-            None => is_in_pool(lease.address) && !taken.contains(&lease.address),
+            None => router.dhcp.is_in_pool(lease.address) && !taken.contains(&lease.address),
         };
         if is_kept {
             writeln!(text, "{}", lease.text)?;

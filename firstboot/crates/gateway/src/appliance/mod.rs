@@ -10,7 +10,6 @@ mod certificate_files;
 mod daemons;
 mod flows;
 pub mod leases;
-pub mod log_rotation;
 mod network;
 mod proxy_log;
 pub mod service;
@@ -32,7 +31,7 @@ use super::schema::{RouterConfig, TlsMode};
 use super::store::{Handover, ROUTER_TOML};
 use super::version_store::{ConfigVersion, VersionId, VersionStore};
 use super::wire::{GatewayRequest, MasterClient};
-use super::{RUNTIME_DIR, load, lock, probe, working_copy};
+use super::{RUNTIME_DIR, lock, probe, working_copy};
 
 /// An empty file that marks the gateway's image. Without it, the network is never touched.
 pub const APPLIANCE_MARKER: &str = "/etc/cias-router/appliance";
@@ -62,6 +61,8 @@ const TEST_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Activating more machines than this takes long enough to tell the user.
 const MANY_MACHINES: usize = 5000;
+/// The older logs end in `.1`, which is the newest, up to this number.
+const ROTATED_LOGS: u8 = 5;
 
 /// A version failed, and the previous one is still active.
 #[derive(Debug)]
@@ -200,13 +201,12 @@ fn switch_to(
         "rendered/a"
     };
     let directory = format!("{CONFIG_DIR}/{name}");
-    let failed = |error: anyhow::Error, outcome: &str| match ErrorClass::of(&error) {
-        ErrorClass::Failed => ActivationFailed(format!(
-            "version {} failed, {outcome}: {error:#}",
-            version.number
-        ))
-        .into(),
-        _ => error,
+    let number = version.number;
+    let failed = |error: anyhow::Error, outcome: &str| {
+        if ErrorClass::of(&error) != ErrorClass::Failed {
+            return error;
+        }
+        ActivationFailed(format!("version {number} failed, {outcome}: {error:#}")).into()
     };
 
     let router = render_and_check(system, version, &directory)
@@ -227,19 +227,11 @@ fn switch_to(
         daemons::stop(system)?;
         return Err(failed(error, "and none is in force"));
     }
-    restore_current(system).with_context(|| {
-        format!(
-            "going back after version {} failed ({error:#})",
-            version.number
-        )
-    })?;
-    Err(failed(
-        error,
-        &format!(
-            "and version {} is in force again",
-            active_version_id(root).number
-        ),
-    ))
+    restore_current(system)
+        .with_context(|| format!("going back after version {number} failed ({error:#})"))?;
+    let restored = active_version_id(root).number;
+    let outcome = format!("and version {restored} is in force again");
+    Err(failed(error, &outcome))
 }
 
 fn test_master(system: &System, master: Option<&MasterClient>) -> Result<()> {
@@ -268,27 +260,23 @@ fn render_and_check(
     version: &ConfigVersion,
     directory: &str,
 ) -> Result<RouterConfig> {
-    let router = load::load(ROUTER_TOML, &version.text)?.router;
+    let router = version.router()?;
     if router.site.is_zentyal {
         return Err(ErrorClass::BadInput.error(format!(
             "{ROUTER_TOML}: site.mode: found zentyal3, wanted appliance here"
         )));
     }
 
-    if router.machines.len() > MANY_MACHINES {
-        log::info!(
-            "rendering and loading the rules of {} machines",
-            router.machines.len()
-        );
+    let count = router.machines.len();
+    if count > MANY_MACHINES {
+        log::info!("rendering and loading the rules of {count} machines");
     }
 
     let mut rendered = RenderedFiles::with_own_certificates(&router)?;
-    rendered
-        .0
-        .insert("version.json", serde_json::to_string(version)?);
-    rendered
-        .0
-        .insert("stamp.json", serde_json::to_string(&version.id())?);
+    rendered.0.extend([
+        ("version.json", serde_json::to_string(version)?),
+        ("stamp.json", serde_json::to_string(&version.id())?),
+    ]);
 
     let path = system.root.path(directory);
     files::remove_dir_all(&path)?;
@@ -299,9 +287,8 @@ fn render_and_check(
 
     let network = read_network_plan(&system.root, directory)?;
     network::require_nics(&[&network.lan, &network.wan])?;
-    system
-        .runner
-        .run(&nft().args(["-c", "-f", &format!("{directory}/{NFTABLES_CONF}")]))?;
+    let rules = format!("{directory}/{NFTABLES_CONF}");
+    system.runner.run(&nft().args(["-c", "-f", &rules]))?;
     certificate_files::install(system, directory, &network)?.log_problems();
     daemons::check(system, directory)?;
     Ok(router)
@@ -317,21 +304,17 @@ fn start_programs(system: &System, directory: &str, router: &RouterConfig) -> Re
     let network = read_network_plan(&system.root, directory)?;
 
     // Load the firewall first, so that no address is ever unprotected.
-    system
-        .runner
-        .run(&nft().args(["-f", &format!("{directory}/{NFTABLES_CONF}")]))?;
+    let rules = format!("{directory}/{NFTABLES_CONF}");
+    system.runner.run(&nft().args(["-f", &rules]))?;
     network::configure_routing(system, &network)?;
     daemons::reload_dnsmasq(system, directory, router)?;
     daemons::reload_haproxy(system, directory)?;
 
     let own_address = network.lan.addresses[0];
     retry_test(system, SELF_TEST_TIMEOUT, || {
-        let found = probe::resolve(own_address, &network.name)?;
-        anyhow::ensure!(
-            found == own_address,
-            "the DNS gives {found} for {}",
-            network.name
-        );
+        let name = &network.name;
+        let found = probe::resolve(own_address, name)?;
+        anyhow::ensure!(found == own_address, "the DNS gives {found} for {name}");
         probe::check_proxy(own_address, network.http_port)
     })
 }
@@ -353,7 +336,7 @@ fn restore_current(system: &System) -> Result<()> {
     files::remove(&system.root.path(IN_SYNC_MARKER))?;
     let version = active_version(&system.root)
         .with_context(|| format!("reading {CURRENT_LINK}/version.json"))?;
-    let router = load::load(ROUTER_TOML, &version.text)?.router;
+    let router = version.router()?;
 
     let network = read_network_plan(&system.root, CURRENT_LINK)?;
     match certificate_files::install(system, CURRENT_LINK, &network) {
@@ -378,6 +361,17 @@ fn record_active(root: &Sysroot) -> Result<()> {
     working_copy::refresh(root)?;
     files::create_dir(&root.path(RUNTIME_DIR), 0o755)?;
     files::write(&root.path(IN_SYNC_MARKER), "", 0o644)
+}
+
+/// Makes `log_file` the newest of its older logs, and drops the oldest. The image has no logrotate.
+pub fn rotate_log(root: &Sysroot, log_file: &str) -> Result<()> {
+    let rotated = |number: u8| root.path(&format!("{log_file}.{number}"));
+    for number in (1..ROTATED_LOGS).rev() {
+        if rotated(number).exists() {
+            files::rename(&rotated(number), &rotated(number + 1))?;
+        }
+    }
+    files::rename(&root.path(log_file), &rotated(1))
 }
 
 /// Runs a program whose output is of no interest.

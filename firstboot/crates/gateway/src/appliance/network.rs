@@ -112,12 +112,8 @@ pub(crate) fn bring_up(system: &System, nics: &[&NicPlan], last_command: &str) -
     let configured = interfaces::local_addresses();
     for device in nics.iter().map(|nic| &*nic.device).chain(["all"]) {
         for (name, value) in NIC_SYSCTLS {
-            files::write_kernel_file(
-                &system
-                    .root
-                    .path(&format!("/proc/sys/net/ipv4/conf/{device}/{name}")),
-                value,
-            )?;
+            let path = format!("/proc/sys/net/ipv4/conf/{device}/{name}");
+            files::write_kernel_file(&system.root.path(&path), value)?;
         }
     }
 
@@ -135,11 +131,8 @@ pub(crate) fn bring_up(system: &System, nics: &[&NicPlan], last_command: &str) -
                     .contains(existing.address)
         };
         if nics.iter().any(is_ours) && !nics.iter().any(is_wanted) {
-            writeln!(
-                batch,
-                "address delete {}/{} dev {}",
-                existing.address, existing.prefix, existing.interface
-            )?;
+            let address = format!("{}/{}", existing.address, existing.prefix);
+            writeln!(batch, "address delete {address} dev {}", existing.interface)?;
         }
     }
 
@@ -151,10 +144,7 @@ pub(crate) fn bring_up(system: &System, nics: &[&NicPlan], last_command: &str) -
         writeln!(batch, "link set dev {device} up")?;
     }
 
-    system.runner.run(
-        &Command::new("ip")
-            .args(["-batch", "-"])
-            .stdin(batch + last_command),
-    )?;
+    let command = Command::new("ip").args(["-batch", "-"]);
+    system.runner.run(&command.stdin(batch + last_command))?;
     Ok(())
 }

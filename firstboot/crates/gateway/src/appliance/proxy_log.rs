@@ -11,7 +11,7 @@ use anyhow::{Context, Result};
 use cias_host::system::Sysroot;
 use cias_host::text::escape_invisible;
 
-use super::{PROXY_LOG_ADDRESS, log_rotation};
+use super::{PROXY_LOG_ADDRESS, rotate_log};
 
 const PROXY_LOG: &str = "/var/log/cias-proxy.log";
 
@@ -67,7 +67,7 @@ fn append(root: &Sysroot, line: &str) -> Result<()> {
     log.write_all(line.as_bytes())?;
 
     if log.metadata()?.len() >= MAX_LOG_BYTES {
-        log_rotation::rotate(root, PROXY_LOG)?;
+        rotate_log(root, PROXY_LOG)?;
     }
     Ok(())
 }

@@ -48,10 +48,8 @@ impl VersionFailure {
 pub fn run(system: &System, lan: InterfaceAddress, master: Ipv4Addr) -> Result<()> {
     require_appliance(&system.root)?;
     files::create_dir(&system.root.path(RUNTIME_DIR), 0o755)?;
-    let _instance_lock = files::try_lock(
-        &system.root.path(&format!("{RUNTIME_DIR}/run.lock")),
-        || "it runs already".into(),
-    )?;
+    let lock_file = system.root.path(&format!("{RUNTIME_DIR}/run.lock"));
+    let _instance_lock = files::try_lock(&lock_file, || "it runs already".into())?;
 
     if let Err(error) = proxy_log::spawn_writer(&system.root) {
         log::error!("gateway: the proxy's requests are not logged: {error:#}");
@@ -110,26 +108,19 @@ fn ensure_running(system: &System, lan: InterfaceAddress, master: Ipv4Addr) -> R
 
     if root.exists(CURRENT_LINK) {
         restore_current(system)?;
-        log::info!(
-            "gateway: version {} is in force",
-            active_version_id(root).number
-        );
+        let number = active_version_id(root).number;
+        log::info!("gateway: version {number} is in force");
         return Ok(());
     }
 
     let nic = NicPlan::new("lan0", lan);
-    system.runner.run(
-        &nft()
-            .args(["-f", "-"])
-            .stdin(render::closed_firewall(&nic.device, master)?),
-    )?;
+    let rules = render::closed_firewall(&nic.device, master)?;
+    system.runner.run(&nft().args(["-f", "-"]).stdin(rules))?;
     daemons::stop(system)?;
     network::require_nics(&[&nic])?;
     network::bring_up(system, &[&nic], "")?;
-    log::info!(
-        "gateway: waiting at {} for the first router.toml",
-        lan.address
-    );
+    let address = lan.address;
+    log::info!("gateway: waiting at {address} for the first router.toml");
     files::write(&root.path(IN_SYNC_MARKER), "", 0o644)
 }
 
@@ -146,11 +137,9 @@ fn poll_master(
 
     let active = active_version_id(&system.root);
     let active_number = active.number;
-    if failed_update.as_ref().is_some_and(|failure| {
+    failed_update.take_if(|failure| {
         failure.at.elapsed() > UPDATE_RETRY_INTERVAL || failure.number <= active_number
-    }) {
-        *failed_update = None;
-    }
+    });
 
     let failed = failed_update
         .as_ref()

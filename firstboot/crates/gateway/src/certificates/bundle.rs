@@ -1,5 +1,6 @@
 //! Makes one checked certificate, with its chain and its key, out of PEM blocks in any order.
 
+use cias_host::clock;
 use pem::{EncodeConfig, LineEnding, Pem};
 use serde::{Deserialize, Serialize};
 use x509_cert::Certificate;
@@ -9,6 +10,7 @@ use x509_cert::ext::pkix::SubjectAltName;
 use x509_cert::ext::pkix::name::GeneralName;
 
 use super::format_time;
+use super::pem_files::parse_blocks;
 
 const RSA_ALGORITHM: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.2.840.113549.1.1.1");
 const EC_ALGORITHM: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.2.840.10045.2.1");
@@ -36,6 +38,10 @@ pub(super) struct CertificateBundle {
 }
 
 impl CertificateBundle {
+    pub(super) fn from_pem(text: &str) -> Result<Self, String> {
+        Self::assemble(&parse_blocks(text.as_bytes())?, clock::unix_now())
+    }
+
     /// The error says what was found and what is wanted.
     pub(super) fn assemble(blocks: &[Pem], now: u64) -> Result<Self, String> {
         let certificates = decode_certificates(blocks)?;

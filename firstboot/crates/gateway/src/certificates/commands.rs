@@ -18,10 +18,10 @@ use super::set::{
     self, ACME_NAME_PREFIX, AcmeFailure, CertificateChange, CoveredNames, StoredCertificate,
 };
 use super::{format_time, pem_files, storage};
-use crate::schema::{RouterConfig, TlsMode};
+use crate::schema::RouterConfig;
 use crate::store::{self, ROUTER_TOML};
 use crate::wire::MasterClient;
-use crate::{appliance, load, names};
+use crate::{appliance, names};
 
 /// How long the gateway VM may take to install certificates.
 const INSTALL_TIMEOUT: Duration = Duration::from_mins(5);
@@ -123,10 +123,8 @@ pub fn add(system: &System, paths: &[PathBuf], name: Option<&str>) -> Result<Cer
 /// As [`add`], for the text of the files. Without a `name`, it replaces no valid certificate that
 /// has further DNS names.
 pub fn add_pem(system: &System, pem: &str, name: Option<&str>) -> Result<CertificateOutcome> {
-    let blocks = pem_files::parse_blocks(pem.as_bytes())
-        .map_err(|problem| ErrorClass::BadInput.error(problem))?;
-    let bundle = CertificateBundle::assemble(&blocks, clock::unix_now())
-        .map_err(|problem| ErrorClass::BadInput.error(problem))?;
+    let bundle =
+        CertificateBundle::from_pem(pem).map_err(|problem| ErrorClass::BadInput.error(problem))?;
     if name.is_none() {
         require_no_name_lost(&system.root, &bundle)?;
     }
@@ -157,8 +155,7 @@ fn add_bundle(
     let client = CertificateClient::new(&system.root)?;
     let mut warnings = bundle_warnings(&bundle);
     if let Some(newest) = store::newest(&system.root)? {
-        let router = load::load(ROUTER_TOML, &newest.text)?.router;
-        warnings.extend(unused_warning(&router, &bundle));
+        warnings.extend(unused_warning(&newest.router()?, &bundle));
     }
 
     let certificate = StoredCertificate {
@@ -204,8 +201,7 @@ pub fn remove(system: &System, name: &str) -> Result<()> {
 
 /// Has the gateway VM retry now what ACME failed to do, and renew the certificate of `dns_name`.
 pub fn renew(root: &Sysroot, dns_name: Option<&str>) -> Result<()> {
-    let newest = store::newest(root)?.ok_or_else(store::no_version_error)?;
-    if load::load(ROUTER_TOML, &newest.text)?.router.acme.is_none() {
+    if store::require_newest(root)?.router()?.acme.is_none() {
         return Err(ErrorClass::BadInput.error(format!(
             "{ROUTER_TOML}: proxy.tls is not \"acme\": renew a certificate of your own with \
              `cias gateway cert add`"
@@ -292,7 +288,7 @@ fn bundle_warnings(bundle: &CertificateBundle) -> Vec<String> {
 
 /// Says why the proxy would not serve the certificate under `router`.
 fn unused_warning(router: &RouterConfig, bundle: &CertificateBundle) -> Option<String> {
-    if !matches!(router.proxy.tls, TlsMode::Dir | TlsMode::Acme) {
+    if !router.uses_certificates() {
         return Some(format!(
             "the proxy uses the certificate only once {ROUTER_TOML} has proxy.tls = \"dir\" or \"acme\""
         ));
@@ -340,12 +336,10 @@ fn wait_until_installed(
     let report = wait.until_some(|| {
         // An unreachable Master counts as no progress.
         let progress = master.progress().unwrap_or_default();
-        let report = progress.installed_certificates;
-        if report
-            .as_ref()
-            .is_some_and(|report| report.revision >= revision)
+        if let Some(report) = progress.installed_certificates
+            && report.revision >= revision
         {
-            return Ok(report);
+            return Ok(Some(report));
         }
 
         let is_late = system.runner.now().saturating_sub(started) > FETCH_TIMEOUT;

@@ -109,9 +109,7 @@ impl Installer {
             return Ok(last.report.rejected.clone());
         }
 
-        let mut reasons: BTreeMap<String, String> = appliance::reload_certificates(system)?
-            .into_iter()
-            .collect();
+        let mut reasons = BTreeMap::from_iter(appliance::reload_certificates(system)?);
         let mut rejected = BTreeMap::new();
         for name in served.keys() {
             if let Some(reason) = reasons.remove(&installed_path(name)) {

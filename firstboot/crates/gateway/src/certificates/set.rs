@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Result;
 use cias_host::outcome::ErrorClass;
+use cias_site::values::is_lower_case_of;
 use serde::{Deserialize, Serialize};
 
 use super::bundle::CertificateBundle;
@@ -227,9 +228,8 @@ pub(super) fn acme_name(dns_name: &str) -> String {
 }
 
 pub(super) fn require_valid_name(name: &str) -> Result<()> {
-    let is_allowed = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || "._-".contains(c);
     let is_valid = (1..=MAX_NAME_BYTES).contains(&name.len())
-        && name.chars().all(is_allowed)
+        && is_lower_case_of(name, "._-")
         && !name.starts_with(['.', '-']);
     if is_valid {
         return Ok(());

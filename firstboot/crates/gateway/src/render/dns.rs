@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use super::DNSMASQ_CONF;
 use crate::names::{self, WILDCARD_TARGET_LABEL, Zones};
-use crate::schema::{DnsRecord, RouterConfig};
+use crate::schema::{DnsRecord, MailExchanger, RouterConfig};
 
 const DNSMASQ_TEMPLATE: &str =
     include_str!("../../../../../overlay/templates/gateway-dnsmasq.conf.j2");
@@ -44,11 +44,8 @@ pub(super) fn config(router: &RouterConfig, values: &Value) -> Result<String> {
         if router.dhcp.enable
             && let Some(mac) = &machine.mac
         {
-            writeln!(
-                text,
-                "dhcp-host={mac},{},{}",
-                machine.address, router.dhcp.lease
-            )?;
+            let (address, lease) = (machine.address, &router.dhcp.lease);
+            writeln!(text, "dhcp-host={mac},{address},{lease}")?;
         }
     }
     Ok(text)
@@ -78,10 +75,8 @@ impl RecordWriter<'_> {
             writeln!(self.text, "address=/{name}/{address}\nlocal=/{name}/")?;
             if is_served_on_wan && !is_internal {
                 let target = format!("{WILDCARD_TARGET_LABEL}.{parent}");
-                writeln!(
-                    self.text,
-                    "host-record={target},{address}\ncname={name},{target}"
-                )?;
+                writeln!(self.text, "host-record={target},{address}")?;
+                writeln!(self.text, "cname={name},{target}")?;
             }
             return Ok(());
         }
@@ -107,11 +102,8 @@ impl RecordWriter<'_> {
             return Ok(());
         }
 
-        let [first, second, third, fourth] = address.octets();
-        writeln!(
-            self.text,
-            "ptr-record={fourth}.{third}.{second}.{first}.in-addr.arpa,{name}"
-        )
+        let reversed = Ipv4Addr::from_bits(address.to_bits().swap_bytes());
+        writeln!(self.text, "ptr-record={reversed}.in-addr.arpa,{name}")
     }
 
     fn other_records(&mut self, record: &DnsRecord) -> fmt::Result {
@@ -119,12 +111,8 @@ impl RecordWriter<'_> {
         if let Some(target) = &record.cname {
             writeln!(self.text, "cname={name},{target}")?;
         }
-        for server in &record.mx {
-            writeln!(
-                self.text,
-                "mx-host={name},{},{}",
-                server.host, server.preference
-            )?;
+        for MailExchanger { preference, host } in &record.mx {
+            writeln!(self.text, "mx-host={name},{host},{preference}")?;
         }
         for text in &record.txt {
             writeln!(self.text, "txt-record={name},{}", quoted_strings(text))?;

@@ -21,11 +21,8 @@ const FTP_PORT: u16 = 21;
 
 /// The firewall of a gateway that has no `router.toml` yet.
 pub(crate) fn closed_firewall(device: &str, master: Ipv4Addr) -> Result<String> {
-    render(
-        NFTABLES_CONF,
-        CLOSED_FIREWALL_TEMPLATE,
-        json!({"device": device, "master": master}),
-    )
+    let values = json!({"device": device, "master": master});
+    render(NFTABLES_CONF, CLOSED_FIREWALL_TEMPLATE, values)
 }
 
 pub(super) fn rules(router: &RouterConfig, table: &ForwardTable, values: &Value) -> Result<String> {
@@ -61,14 +58,9 @@ pub(super) fn rules(router: &RouterConfig, table: &ForwardTable, values: &Value)
     }
 
     for forward in table.forwards.iter().flat_map(|range| range.single_ports()) {
-        let key = format!(
-            "{} . {} . {}",
-            forward.protocol,
-            forward.outside.ip(),
-            forward.outside.port()
-        );
+        let (from, to) = (forward.outside, forward.inside);
+        let key = format!("{} . {} . {}", forward.protocol, from.ip(), from.port());
         let set = format!("ports_{}", forward.level.name());
-        let to = forward.inside;
         add(&set, &format_args!("{key} : {} . {}", to.ip(), to.port()))?;
         if forward.log {
             add("logged", &key)?;
@@ -78,24 +70,12 @@ pub(super) fn rules(router: &RouterConfig, table: &ForwardTable, values: &Value)
         }
     }
     for direct in &table.direct {
-        let outside = direct.outside;
-        let inside = direct.inside;
-        add(
-            &format!("direct_{}", direct.level.name()),
-            &format_args!("{outside} : {inside}"),
-        )?;
-        add("egress_of_machine", &format_args!("{inside} : {outside}"))?;
+        let (outside, inside) = (direct.outside, direct.inside);
+        let set = format!("direct_{}", direct.level.name());
+        add(&set, &format_args!("{outside} : {inside}"))?;
     }
-
-    for machine in &router.machines {
-        if machine.kind == MachineKind::Nas
-            && let Some(to) = external.nas
-        {
-            add(
-                "egress_of_machine",
-                &format_args!("{} : {to}", machine.address),
-            )?;
-        }
+    for (inside, outside) in table.own_wan_addresses(router) {
+        add("egress_of_machine", &format_args!("{inside} : {outside}"))?;
     }
     for (index, to) in &external.vm {
         add("egress_of_index", &format_args!("10.{index}.0.0/16 : {to}"))?;

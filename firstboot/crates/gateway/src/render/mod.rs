@@ -63,17 +63,13 @@ impl RenderedFiles {
         values["admin_page"]["port"] = json!(ADMIN_PAGE_PORT);
         values["lan"]["has_macs"] = json!(!router.lan.mgmt_macs.is_empty());
 
+        let plan = serde_json::to_string_pretty(&plan::network_plan(router, &table))?;
+        let hosts = names::hosts_file(&names::public_records(router));
         let mut files = BTreeMap::from([
             (NFTABLES_CONF, firewall::rules(router, &table, &values)?),
             (DNSMASQ_CONF, dns::config(router, &values)?),
-            (
-                NETWORK_JSON,
-                serde_json::to_string_pretty(&plan::network_plan(router, &table))? + "\n",
-            ),
-            (
-                "hosts.export",
-                names::hosts_file(&names::public_records(router)),
-            ),
+            (NETWORK_JSON, plan + "\n"),
+            ("hosts.export", hosts),
         ]);
         files.extend(proxy::files(router, values)?);
         Ok(Self(files))

@@ -206,11 +206,9 @@ pub(super) fn files(
     let lan = router.lan.address.network;
     let admin_list = format!("{lan}\n{}", one_per_line(&router.lists.admin));
     let workplace_list = admin_list.clone() + &one_per_line(&router.lists.workplace);
+    let config = render(HAPROXY_CONF, HAPROXY_TEMPLATE, values)?;
     Ok(vec![
-        (
-            HAPROXY_CONF,
-            render(HAPROXY_CONF, HAPROXY_TEMPLATE, values)?,
-        ),
+        (HAPROXY_CONF, config),
         ("wildcards.map", maps.wildcards_map()?),
         ("sites.map", maps.sites_map),
         ("passthrough.map", maps.passthrough_map),
@@ -231,10 +229,9 @@ fn one_per_line(networks: &[String]) -> String {
 }
 
 fn vmid(machine: &MachineRow) -> Option<u32> {
-    if let MachineKind::Vm(vmid) = machine.kind {
-        Some(vmid.number())
-    } else {
-        None
+    match machine.kind {
+        MachineKind::Vm(vmid) => Some(vmid.number()),
+        _ => None,
     }
 }
 

@@ -6,7 +6,6 @@ mod names;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
-use std::net::Ipv4Addr;
 
 use cias_site::Network;
 use cias_site::findings::{Findings, display_path};
@@ -20,11 +19,11 @@ const MAX_PORTS_IN_RANGES: usize = 100_000;
 
 /// Reports conflicts between keys. The rows must still be in the order of the file.
 pub(crate) fn cross_check(router: &RouterConfig, findings: &Findings) {
-    let are_valid = |paths: &[&str]| !paths.iter().any(|path| findings.has_error(path));
     // Skip checks that depend on an invalid key: they would report the same mistake again.
-    let can_check_lan = are_valid(&["lan.address", "lan.master_vip"]);
-    let can_check_upstream = are_valid(&["external.pve", "wan.netmask", "wan.gateway"]);
-    let can_check_ports = are_valid(&["external"]);
+    let can_check_lan = !findings.has_any_error(&["lan.address", "lan.master_vip"]);
+    let can_check_upstream =
+        !findings.has_any_error(&["external.pve", "wan.netmask", "wan.gateway"]);
+    let can_check_ports = !findings.has_error("external");
 
     if can_check_lan {
         check_lan(router, findings);
@@ -44,15 +43,12 @@ pub(crate) fn cross_check(router: &RouterConfig, findings: &Findings) {
         }
     }
     check_names(router, findings);
-    if can_check_ports && are_valid(&["proxy"]) {
+    if can_check_ports && !findings.has_error("proxy") {
         check_https(router, findings);
     }
     if router.lan.device == router.wan.device {
-        findings.report(
-            "wan.device",
-            &router.wan.device,
-            "another NIC than lan.device",
-        );
+        let wanted = "another NIC than lan.device";
+        findings.report("wan.device", &router.wan.device, wanted);
     }
 }
 
@@ -119,37 +115,23 @@ fn check_lan(router: &RouterConfig, findings: &Findings) {
         ("lan.address".to_owned(), router.lan.address.address),
         ("lan.master_vip".to_owned(), router.lan.master_vip),
     ];
-    claims.extend(
-        router
-            .machines
-            .iter()
-            .map(|machine| (address_key(machine), machine.address)),
-    );
+    for machine in &router.machines {
+        claims.push((address_key(machine), machine.address));
+    }
 
     for (path, address) in claims {
         if !lan.has_host_address(address) {
-            findings.report(&path, address.to_string(), format!("an address in {lan}"));
-        } else if router
-            .dhcp
-            .pool
-            .is_some_and(|(first, last)| (first..=last).contains(&address))
-        {
-            findings.report(
-                &path,
-                address.to_string(),
-                "an address outside of dhcp.range",
-            );
+            findings.report(&path, address, format!("an address in {lan}"));
+        } else if router.dhcp.is_in_pool(address) {
+            findings.report(&path, address, "an address outside of dhcp.range");
         }
         addresses.claim(address, path);
     }
 
     for address in &router.lan.mgmt_ssh {
         if *address != router.lan.master_vip && !lan.has_host_address(*address) {
-            findings.report(
-                "lan.mgmt_ssh",
-                address.to_string(),
-                "addresses in the network of lan.address",
-            );
+            let wanted = "addresses in the network of lan.address";
+            findings.report("lan.mgmt_ssh", address, wanted);
         }
     }
 
@@ -174,12 +156,8 @@ fn check_wan(router: &RouterConfig, findings: &Findings) {
     let external = &router.external;
     let wan = Network::containing(external.pve, router.wan.prefix);
     if wan.overlaps(&router.lan.address.network) {
-        let found = format!("the network {wan}");
-        findings.report(
-            "external.pve",
-            found,
-            "one that has no address in common with that of lan.address",
-        );
+        let wanted = "one that has no address in common with that of lan.address";
+        findings.report("external.pve", format!("the network {wan}"), wanted);
         return;
     }
 
@@ -188,44 +166,31 @@ fn check_wan(router: &RouterConfig, findings: &Findings) {
         ("wan.gateway".into(), router.wan.gateway),
     ];
     claims.extend(external.nas.map(|address| ("external.nas".into(), address)));
-    claims.extend(
-        external
-            .vm
-            .iter()
-            .map(|(index, address)| (format!("external.vm.{index}"), *address)),
-    );
-    let direct = |machine: &MachineRow| {
-        machine
-            .direct
-            .map(|own| (format!("{}.direct", machine.path), own))
-    };
-    claims.extend(router.machines.iter().filter_map(direct));
+    for (index, address) in &external.vm {
+        claims.push((format!("external.vm.{index}"), *address));
+    }
+    for machine in &router.machines {
+        if let Some(address) = machine.direct {
+            claims.push((format!("{}.direct", machine.path), address));
+        }
+    }
 
     let mut addresses = UniqueClaims::new(findings, "a WAN address of its own");
     for (path, address) in claims {
         if !wan.has_host_address(address) {
             let wanted = format!("an address in {wan}, the network of external.pve");
-            findings.report(&path, address.to_string(), wanted);
+            findings.report(&path, address, wanted);
         }
         addresses.claim(address, path);
     }
 
-    let is_own = |address: &Ipv4Addr| {
-        let is_ours =
+    for address in &router.wan.forwarders {
+        let is_claimed =
             *address == router.lan.address.address || addresses.owners.contains_key(address);
-        is_ours && *address != router.wan.gateway
-    };
-    for address in router
-        .wan
-        .forwarders
-        .iter()
-        .filter(|address| is_own(address))
-    {
-        findings.report(
-            "wan.forwarders",
-            address.to_string(),
-            "resolvers other than the gateway itself",
-        );
+        if is_claimed && *address != router.wan.gateway {
+            let wanted = "resolvers other than the gateway itself";
+            findings.report("wan.forwarders", address, wanted);
+        }
     }
 }
 
@@ -277,10 +242,8 @@ fn check_ports(router: &RouterConfig, findings: &Findings) {
             // A second row with the same address already has a finding.
             let is_first_row = seen_addresses.insert(machine.address);
             if is_first_row {
-                blocks.claim(
-                    format!("the block {address}:{}xx", first / 100),
-                    address_key(machine),
-                );
+                let block = format!("the block {address}:{}xx", first / 100);
+                blocks.claim(block, address_key(machine));
             }
         }
 
@@ -305,7 +268,7 @@ fn check_ports(router: &RouterConfig, findings: &Findings) {
             if let Some((key, used)) = proxy_port
                 && port.protocols[0] == "tcp"
             {
-                findings.report(&path, used.to_string(), format!("another port than {key}"));
+                findings.report(&path, used, format!("another port than {key}"));
             }
 
             let owners = if port.external < 100 {
@@ -336,15 +299,11 @@ fn check_proxy_ports(router: &RouterConfig, findings: &Findings) -> Vec<(&'stati
     let mut listeners = UniqueClaims::new(findings, "a port of its own");
     for (path, port) in &ports {
         if !numbers::suits_proxy(*port) {
-            findings.report(
-                path,
-                port.to_string(),
-                "a port up to 10099, other than 22 and 53",
-            );
+            findings.report(path, port, "a port up to 10099, other than 22 and 53");
         }
         if router.is_port_of_admin_page(*port) {
             let wanted = "another port, because the admin page listens on this one";
-            findings.report(path, port.to_string(), wanted);
+            findings.report(path, port, wanted);
         }
         listeners.claim(*port, (*path).to_owned());
     }
@@ -372,9 +331,6 @@ fn report_missing_wan_address(machine: &MachineRow, findings: &Findings) {
         ),
         _ => return,
     };
-    findings.report(
-        &address_key(machine),
-        found,
-        format!("an address in {key}, or publish = false"),
-    );
+    let wanted = format!("an address in {key}, or publish = false");
+    findings.report(&address_key(machine), found, wanted);
 }

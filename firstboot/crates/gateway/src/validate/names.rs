@@ -60,10 +60,8 @@ fn check_owners(router: &RouterConfig, findings: &Findings) {
         let is_guest = matches!(machine.kind, MachineKind::Vm(_));
         // A second row for one guest already has a finding about its address.
         if !is_guest || seen_guests.insert(machine.address) {
-            names.claim(
-                fqdn(&machine.name),
-                path(if is_guest { "vmid" } else { "node" }),
-            );
+            let key = if is_guest { "vmid" } else { "node" };
+            names.claim(fqdn(&machine.name), path(key));
         }
         if let Some(legacy) = &machine.legacy {
             names.claim(fqdn(legacy), path("legacy"));
@@ -141,15 +139,10 @@ pub(super) fn check_https(router: &RouterConfig, findings: &Findings) {
 /// Such a name works for the administrator who tries it, and times out for its visitors.
 fn warn_of_redirects_to_stricter_ports(router: &RouterConfig, findings: &Findings) {
     let mut behind_proxy = BTreeMap::new();
-    for name in access::by_name(router)
-        .into_values()
-        .filter(|name| !name.is_direct)
-    {
-        behind_proxy.extend(
-            name.machines
-                .into_iter()
-                .map(|machine| (&machine.path, machine)),
-        );
+    for name in access::by_name(router).into_values() {
+        if !name.is_direct {
+            behind_proxy.extend(name.machines.into_iter().map(|it| (&it.path, it)));
+        }
     }
 
     for (path, machine) in behind_proxy {
@@ -197,11 +190,8 @@ fn check_record_count(router: &RouterConfig, findings: &Findings) {
         count += usize::from(is_alias) + record.mx.len() + record.txt.len();
     }
     if count > MAX_LISTED_RECORDS {
-        findings.report(
-            "dns.record",
-            format!("{count} wildcards and CNAME, MX and TXT records"),
-            format!("at most {MAX_LISTED_RECORDS}"),
-        );
+        let found = format!("{count} wildcards and CNAME, MX and TXT records");
+        findings.report("dns.record", found, format!("at most {MAX_LISTED_RECORDS}"));
     }
 }
 
@@ -225,17 +215,11 @@ fn check_aliases(router: &RouterConfig, zones: &Zones, findings: &Findings) {
     for (name, (target, row)) in &aliases {
         let path = format!("{row}.cname");
         if zones.is_apex(name) {
-            findings.report_problem(
-                &path,
-                format!("the zone {name} cannot be an alias"),
-                "set ip instead",
-            );
+            let problem = format!("the zone {name} cannot be an alias");
+            findings.report_problem(&path, problem, "set ip instead");
         } else if aliases.contains_key(target) {
-            findings.report(
-                &path,
-                format!("{target}, which is an alias too"),
-                "the name that has the address",
-            );
+            let found = format!("{target}, which is an alias too");
+            findings.report(&path, found, "the name that has the address");
         } else if !known_targets.contains(target) && !name.contains('_') {
             let consequence = format!(
                 "the LAN gets this alias without the address of {target}, which most programs cannot use; if they need the name, give it an ip instead"

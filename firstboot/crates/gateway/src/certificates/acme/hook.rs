@@ -8,6 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use cias_host::files;
 use cias_host::system::Sysroot;
+use cias_site::values::is_made_of;
 
 use crate::appliance::ACME_CHALLENGE_MAP;
 
@@ -38,8 +39,7 @@ pub(super) fn is_proxy_running(root: &Sysroot) -> bool {
 }
 
 fn is_base64url(text: &str) -> bool {
-    let is_digit = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '_';
-    !text.is_empty() && text.chars().all(is_digit)
+    !text.is_empty() && is_made_of(text, "-_")
 }
 
 /// Sends a command to which the proxy replies only if it fails.

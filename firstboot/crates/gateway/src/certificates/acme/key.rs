@@ -31,24 +31,20 @@ impl<'a> KeyFile<'a> {
         let mut key = Self {
             runner,
             path: path.display().to_string(),
-            pem: String::new(),
+            pem: pem.unwrap_or_default().to_owned(),
         };
-        key.pem = match pem {
-            Some(pem) => pem.to_owned(),
-            None => String::from_utf8(
-                key.openssl(&["ecparam", "-genkey", "-noout", "-name", "prime256v1"], "")?,
-            )?,
-        };
+        if pem.is_none() {
+            let generate = ["ecparam", "-genkey", "-noout", "-name", "prime256v1"];
+            key.pem = String::from_utf8(key.openssl(&generate, "")?)?;
+        }
         files::write(path, &key.pem, 0o600)?;
         Ok(key)
     }
 
     /// The public key, in the one spelling from which its thumbprint is computed (RFC 7638).
     pub(super) fn jwk(&self) -> Result<String> {
-        let der = self.openssl(
-            &["pkey", "-in", &self.path, "-pubout", "-outform", "DER"],
-            "",
-        )?;
+        let export = ["pkey", "-in", &self.path, "-pubout", "-outform", "DER"];
+        let der = self.openssl(&export, "")?;
         let point = der
             .last_chunk::<{ 2 * NUMBER_BYTES }>()
             .context("the account's key is too short")?;

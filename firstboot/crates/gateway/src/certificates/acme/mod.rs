@@ -21,13 +21,12 @@ use self::schedule::AcmeTask;
 use self::session::AcmeSession;
 use super::bundle::CertificateBundle;
 use super::client::CertificateClient;
+use super::format_time;
 use super::set::{self, CertificateChange, MAX_CERTIFICATES, StoredCertificate};
 use super::storage::CertificateSnapshot;
-use super::{format_time, pem_files};
 use crate::schema::{AcmeSection, RouterConfig, TlsMode};
-use crate::store::ROUTER_TOML;
 use crate::version_store::VersionId;
-use crate::{appliance, load, lock, names};
+use crate::{appliance, lock, names};
 
 /// How often a result is offered to a Master that is unreachable or has no quorum.
 const STORE_RETRY_INTERVAL: Duration = Duration::from_secs(5);
@@ -47,7 +46,7 @@ impl AcmeGoal {
         let Some(version) = appliance::active_version(root) else {
             return Ok(None);
         };
-        let router = load::load(ROUTER_TOML, &version.text)?.router;
+        let router = version.router()?;
 
         let dns_names = names_to_certify(&router);
         if dns_names.len() > MAX_CERTIFICATES {
@@ -68,15 +67,9 @@ impl AcmeGoal {
 
 /// The names at which the proxy ends TLS, and can answer an HTTP challenge.
 fn names_to_certify(router: &RouterConfig) -> BTreeSet<String> {
-    let published = names::published(router);
-    let leads_to_guest_itself = |name: &str| {
-        let machines = published.get(name).map(Vec::as_slice);
-        matches!(machines, Some([only]) if only.direct.is_some())
-    };
-
-    names::proxied(router)
+    names::reaching_proxy(router)
         .into_iter()
-        .filter(|name| !name.starts_with('*') && !leads_to_guest_itself(name))
+        .filter(|name| !name.starts_with('*'))
         .map(str::to_owned)
         .collect()
 }
@@ -162,10 +155,8 @@ impl AcmeService {
         let Err(error) = issued else { return Ok(()) };
 
         let failure = record(&dns_name, set.failures.get(&dns_name), &error);
-        store_patiently(
-            system,
-            &CertificateChange::IssueFailed { dns_name, failure },
-        )
+        let change = CertificateChange::IssueFailed { dns_name, failure };
+        store_patiently(system, &change)
     }
 }
 
@@ -182,9 +173,7 @@ fn obtain_certificate(
         log::warn!("gateway: ACME: {error:#}");
     }
 
-    pem_files::parse_blocks(issued?.as_bytes())
-        .map_err(str::to_owned)
-        .and_then(|blocks| CertificateBundle::assemble(&blocks, clock::unix_now()))
+    CertificateBundle::from_pem(&issued?)
         .map_err(|problem| anyhow!(problem))
         .context("checking what the ACME server has issued")
 }

@@ -270,10 +270,8 @@ fn parse_body(response: &Response) -> Result<Value> {
 }
 
 fn location(response: &Response) -> Result<String> {
-    let url = response.header("Location");
-    Ok(url
-        .context("the server's answer has no Location")?
-        .to_owned())
+    let url = response.header("Location").map(str::to_owned);
+    url.context("the server's answer has no Location")
 }
 
 fn field(object: &Value, name: &str) -> Result<String> {
