@@ -75,6 +75,11 @@ impl FormInputs {
         self.fields().find(|field| field.key == key)
     }
 
+    /// What the user has typed into the field `key`.
+    pub(super) fn typed(&self, key: &str) -> &str {
+        self.field(key).map_or("", |field| &field.value)
+    }
+
     /// The key and the label of each field that has an error.
     pub(crate) fn invalid_fields(&self) -> Vec<(&str, &str)> {
         let invalid = self.fields().filter(|field| !field.errors.is_empty());
@@ -139,18 +144,11 @@ impl FormInputs {
 
     /// Shows a finding beside the field `field_key`, or else above the form.
     pub(super) fn add_finding(&mut self, field_key: Option<&str>, finding: &Finding) {
-        let mut message = format!("{}.", finding.message());
-        match field_key {
-            Some(field_key) => {
-                // A name or a value at the beginning keeps its spelling.
-                if !message.starts_with(&finding.found)
-                    && let Some(initial) = message.get_mut(..1)
-                {
-                    initial.make_ascii_uppercase();
-                }
-                self.add_error(field_key, message);
-            }
-            None => self.errors.push(format!("{}: {message}", finding.key)),
+        if let Some(field_key) = field_key {
+            self.add_error(field_key, finding.sentence());
+        } else {
+            let message = format!("{}: {}.", finding.key, finding.message());
+            self.errors.push(message);
         }
     }
 }

@@ -70,9 +70,7 @@ impl EntryForm {
 
     /// The VMID or name that the user has typed.
     pub(crate) fn typed_id(&self) -> &str {
-        self.inputs
-            .field(self.table.id_key)
-            .map_or("", |field| &field.value)
+        self.inputs.typed(self.table.id_key)
     }
 
     /// Returns `text` with the user's changes, or fails with a [`RejectedForm`].

@@ -89,9 +89,8 @@ impl SettingsForm {
         &self,
         keys: &StoredKeys,
     ) -> Result<Option<String>, (&'static str, String)> {
-        let typed = |key| self.inputs.field(key).map_or("", |field| &field.value);
-        let index = typed(NEW_INDEX_FIELD);
-        let address = typed(NEW_ADDRESS_FIELD);
+        let index = self.inputs.typed(NEW_INDEX_FIELD);
+        let address = self.inputs.typed(NEW_ADDRESS_FIELD);
         if index.is_empty() && address.is_empty() {
             return Ok(None);
         }
@@ -100,16 +99,12 @@ impl SettingsForm {
             .map_err(|wanted| (NEW_INDEX_FIELD, format!("Type {wanted}.")))?;
         let key = format!("{GUEST_ADDRESS_PREFIX}{index}");
         if keys.contains_key(&key) {
-            return Err((
-                NEW_INDEX_FIELD,
-                "This index already has an address. Change it above.".to_owned(),
-            ));
+            let message = "This index already has an address. Change it above.";
+            return Err((NEW_INDEX_FIELD, message.to_owned()));
         }
         if address.is_empty() {
-            return Err((
-                NEW_ADDRESS_FIELD,
-                "Type the address for this index.".to_owned(),
-            ));
+            let message = "Type the address for this index.";
+            return Err((NEW_ADDRESS_FIELD, message.to_owned()));
         }
         Ok(Some(key))
     }
@@ -120,18 +115,11 @@ fn addresses(indexes: &BTreeSet<u8>) -> Section {
     for index in indexes {
         let thousands = u32::from(*index) * 1000;
         let label = format!("VMs {}–{}", thousands + 101, thousands + 599);
-        fields.push(Field::new(
-            format!("{GUEST_ADDRESS_PREFIX}{index}"),
-            &label,
-            Text,
-        ));
+        let key = format!("{GUEST_ADDRESS_PREFIX}{index}");
+        fields.push(Field::new(key, &label, Text));
     }
-    Section::new(
-        "addresses",
-        "WAN addresses",
-        "Clear an address to remove it.",
-        fields,
-    )
+    let hint = "Clear an address to remove it.";
+    Section::new("addresses", "WAN addresses", hint, fields)
 }
 
 fn new_address() -> Section {
@@ -141,12 +129,8 @@ fn new_address() -> Section {
         Field::new(NEW_ADDRESS_FIELD, "WAN address", Text)
             .with_hint("A free address in the WAN subnet."),
     ];
-    Section::new(
-        "new-address",
-        "Add an address for VMs",
-        "One address serves 495 VMs.",
-        fields,
-    )
+    let hint = "One address serves 495 VMs.";
+    Section::new("new-address", "Add an address for VMs", hint, fields)
 }
 
 fn access_lists() -> Section {
@@ -170,12 +154,8 @@ fn https() -> Section {
         Field::checkbox("proxy.redirect_to_https", "Redirect to HTTPS", false)
             .with_hint("The default for all entries."),
     ];
-    Section::new(
-        "https",
-        "HTTPS",
-        "For the names that the proxy serves.",
-        fields,
-    )
+    let hint = "For the names that the proxy serves.";
+    Section::new("https", "HTTPS", hint, fields)
 }
 
 fn acme() -> Section {
@@ -194,12 +174,8 @@ fn acme() -> Section {
         )
         .with_hint("As PEM, without a key."),
     ];
-    Section::new(
-        "acme",
-        "ACME",
-        "The authority must reach each name at port 80.",
-        fields,
-    )
+    let hint = "The authority must reach each name at port 80.";
+    Section::new("acme", "ACME", hint, fields)
 }
 
 fn error_page() -> Section {
@@ -212,10 +188,6 @@ fn error_page() -> Section {
             .with_hint("A URL or a mail address."),
         Field::checkbox("error_page.html", "The message is HTML", false),
     ];
-    Section::new(
-        "error-page",
-        "Error page",
-        "For unknown names, and machines that do not answer.",
-        fields,
-    )
+    let hint = "For unknown names, and machines that do not answer.";
+    Section::new("error-page", "Error page", hint, fields)
 }
