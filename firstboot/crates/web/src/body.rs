@@ -14,7 +14,6 @@ use hyper::header::{HeaderValue, X_CONTENT_TYPE_OPTIONS};
 use tokio::task::JoinHandle;
 
 use crate::activity::AnswerInProgress;
-use crate::range::{RequestedPart, requested_part};
 use crate::response::{Content, ProgressCallback, Response};
 
 /// A download holds about this much of its file in memory.
@@ -47,9 +46,10 @@ impl PreparedResponse {
         };
 
         let response = response.with_header("Accept-Ranges", "bytes");
-        match requested_part(range_header, length) {
-            RequestedPart::Whole => Self::whole(response, length),
-            RequestedPart::Bytes(part) => {
+        // A list of ranges and an invalid header select the whole file, as RFC 9110 allows.
+        match range_header.and_then(|header| parse_range(header, length)) {
+            None => Self::whole(response, length),
+            Some(part) if !part.is_empty() => {
                 let range = format!("bytes {}-{}/{length}", part.start, part.end - 1);
                 let response = response
                     .with_status(StatusCode::PARTIAL_CONTENT)
@@ -60,7 +60,8 @@ impl PreparedResponse {
                     content_length: length,
                 }
             }
-            RequestedPart::Unsatisfiable => {
+            // The range lies beyond the end of the file.
+            Some(_) => {
                 let response = Response::empty(StatusCode::RANGE_NOT_SATISFIABLE)
                     .with_header("Content-Range", &format!("bytes */{length}"));
                 Self::whole(response, 0)
@@ -107,6 +108,18 @@ impl PreparedResponse {
             .headers_mut()
             .insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
         response
+    }
+}
+
+/// Parses `bytes=FIRST-LAST`, `bytes=FIRST-` or `bytes=-COUNT`.
+fn parse_range(header: &str, length: u64) -> Option<Range<u64>> {
+    match header.strip_prefix("bytes=")?.split_once('-')? {
+        ("", count) => Some(length.saturating_sub(count.parse().ok()?)..length),
+        (first, "") => Some(first.parse().ok()?..length),
+        (first, last) => {
+            let last: u64 = last.parse().ok()?;
+            Some(first.parse().ok()?..length.min(last.saturating_add(1)))
+        }
     }
 }
 

@@ -10,7 +10,6 @@ mod connection;
 mod connection_table;
 pub mod layout;
 mod limits;
-mod range;
 mod request;
 mod response;
 mod server;
