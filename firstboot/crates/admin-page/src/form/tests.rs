@@ -1,5 +1,5 @@
 use super::*;
-use crate::tables::VMS;
+use crate::tables::{DNS_RECORDS, NAS, NODES, REDIRECTS, VMS};
 
 const HEAD: &str = r#"schema = 1
 site.domain = "example.com"
@@ -127,5 +127,75 @@ fn an_error_is_shown_beside_the_field_that_caused_it() {
             .map(|(key, _)| *key)
             .collect();
         assert_eq!(invalid, [key], "{:?}", form.inputs.errors);
+    }
+}
+
+/// The forms name their keys and defaults a second time, so they must agree with the reader.
+#[test]
+fn each_field_is_a_known_key_and_shows_its_real_default() {
+    let entries = [
+        (&VMS, "vmid = 102"),
+        (&NODES, "node = 'a'\nip = '10.254.1.2'"),
+        (&NAS, "node = 'a'\nip = '10.253.1.1'"),
+        (
+            &REDIRECTS,
+            "domain = 'a.example.com'\nurl = 'http://example.org'",
+        ),
+        (&DNS_RECORDS, "domain = 'a.example.com'\ntxt = 'a'"),
+    ];
+    for (table, keys) in entries {
+        let port = if table.has_ports {
+            "ports = [{ name = 'a', ext = 7, int = 7 }]"
+        } else {
+            ""
+        };
+        let text = format!("{HEAD}[[{}]]\n{keys}\n{port}\n", table.name)
+            .replace("external = {", "external = { nas = '192.168.56.103',");
+        let index = usize::from(*table == VMS);
+        let form = EntryForm::new(table, None, None, &PostedFields::new());
+        for field in form.inputs.fields() {
+            if field.port_position().is_some_and(|(port, _)| port > 0) {
+                continue;
+            }
+            assert_agrees_with_reader(&text, field, |changed| {
+                // A port whose fields are all empty would be removed.
+                let mut name = form.inputs.field("ports.0.name").cloned();
+                if let Some(name) = &mut name {
+                    name.value = "a".into();
+                }
+                let fields: Vec<&Field> = name.iter().chain([changed]).collect();
+                write::write_entry(&text, table.name, Some(index), &fields).unwrap()
+            });
+        }
+    }
+
+    let settings = SettingsForm::new(HEAD, &PostedFields::new()).unwrap();
+    for field in settings.inputs.fields().filter(|it| it.key.contains('.')) {
+        assert_agrees_with_reader(HEAD, field, |changed| {
+            let mut document = cias_gateway::edit::parse(HEAD).unwrap();
+            write::write_field(document.as_table_mut(), &changed.key, changed).unwrap();
+            document.to_string()
+        });
+    }
+}
+
+/// `write` returns `text` with the value of a field.
+fn assert_agrees_with_reader(text: &str, field: &Field, write: impl Fn(&Field) -> String) {
+    let read_with = |value: &str| {
+        let mut changed = field.clone();
+        changed.value = value.to_owned();
+        changed.seen.clear();
+        load::validate_text("", &write(&changed))
+    };
+
+    for finding in read_with("x").err().unwrap_or_default() {
+        assert_ne!(finding.found, "an unknown key", "{}", field.key);
+    }
+
+    // A default with a space, such as "80 or 443", is a description.
+    if !field.default.is_empty() && !field.default.contains(' ') {
+        let without = load::validate_text("", text).unwrap().router;
+        let with = read_with(&field.default).unwrap().router;
+        assert_eq!(format!("{with:?}"), format!("{without:?}"), "{}", field.key);
     }
 }
