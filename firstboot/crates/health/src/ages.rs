@@ -4,9 +4,9 @@
 use std::collections::BTreeMap;
 
 use anyhow::Result;
-use cias_host::files;
 use cias_host::system::Sysroot;
 use cias_platform::cluster::liveness;
+use cias_platform::json_file::{JsonFile, Replaceable};
 use cias_platform::pmxcfs;
 
 use crate::probes::Scope;
@@ -26,22 +26,20 @@ pub(crate) fn update(
     scope: Scope,
     change: impl FnOnce(&mut AgeRecord),
 ) -> Result<()> {
-    let path = match scope {
-        Scope::Node => root.path(NODE_AGES_FILE),
-        Scope::Site if liveness::is_writable(root) => root.path(&pmxcfs::path(SITE_AGES_FILE)),
+    let file: JsonFile<AgeRecord, Replaceable> = match scope {
+        Scope::Node => JsonFile::local(NODE_AGES_FILE, 0o600),
+        Scope::Site if liveness::is_writable(root) => {
+            JsonFile::shared_at(pmxcfs::path(SITE_AGES_FILE))
+        }
         Scope::Site => return Ok(()),
     };
-    let text = files::read_editable(&path)?.unwrap_or_default();
-    let before: AgeRecord = serde_json::from_str(&text).unwrap_or_default();
 
+    let before = file.read_or_default(root)?;
     let mut record = before.clone();
     change(&mut record);
     record.retain(|_, ages| !ages.is_empty());
     if record == before {
         return Ok(());
     }
-    match scope {
-        Scope::Node => files::write(&path, serde_json::to_vec(&record)?, 0o600),
-        Scope::Site => pmxcfs::write_shared(&path, serde_json::to_vec(&record)?),
-    }
+    file.write(root, &record)
 }

@@ -28,12 +28,11 @@ pub mod testing;
 use anyhow::{Context, Result};
 use cias_host::system::Sysroot;
 use cias_status_page::promises::{HealthReading, ProbeResult, Promise, PromiseState, problems_in};
-use cias_status_page::readings::Reading;
+use cias_status_page::readings::Published;
 
 /// This node's results as the monitor has just published them.
 pub fn read_fresh(root: &Sysroot) -> Result<HealthReading> {
-    let reading = Reading::read_last(root).filter(Reading::is_fresh);
-    reading.map(|reading| reading.value).context(
+    HealthReading::fresh(root).context(
         "the status collector reports no results of its probes: /var/log/cias/status-page.log may show why",
     )
 }

@@ -75,6 +75,7 @@ impl RecordChange {
     }
 }
 
+#[derive(Default)]
 pub(crate) struct HealthMailer {
     pub(crate) scope: Scope,
     files: RecordFiles,
@@ -95,15 +96,7 @@ impl HealthMailer {
     pub(crate) fn new(scope: Scope) -> Self {
         Self {
             scope,
-            record: MailedProblems::new(),
-            files: RecordFiles::default(),
-            unsaved: BTreeMap::new(),
-            unsent: BTreeMap::new(),
-            outbox: Outbox::default(),
-            unknown_since: BTreeMap::new(),
-            gone_since: BTreeMap::new(),
-            ended_at: BTreeMap::new(),
-            no_ends_before: Duration::ZERO,
+            ..Self::default()
         }
     }
 
@@ -200,13 +193,11 @@ impl HealthMailer {
         now: Duration,
     ) -> Vec<Problem> {
         let unknown_before = std::mem::take(&mut self.unknown_since);
+        let is_fault =
+            |it: &&Problem| it.state.needs_attention() && !unexamined.ids.contains(&it.id);
         let mut begun = Vec::new();
         for result in results {
-            for problem in result
-                .problems
-                .iter()
-                .filter(|it| it.state.needs_attention() && !unexamined.ids.contains(&it.id))
-            {
+            for problem in result.problems.iter().filter(is_fault) {
                 let id = &problem.id;
                 if problem.state == PromiseState::Unknown {
                     let since = unknown_before.get(id).copied().unwrap_or(now);

@@ -191,11 +191,8 @@ impl HealthMonitor {
         );
         state.causes.explain(&mut results, now);
 
-        results.retain(|result| {
-            PROBES
-                .iter()
-                .any(|it| it.name == result.probe && is_wanted(it))
-        });
+        let wanted: Vec<&Probe> = PROBES.iter().filter(|it| is_wanted(it)).collect();
+        results.retain(|result| wanted.iter().any(|it| it.name == result.probe));
         results
     }
 
@@ -206,10 +203,7 @@ impl HealthMonitor {
         results.retain(|result| result.promise != Promise::Cluster || !result.problems.is_empty());
         Reading::now(HealthReading {
             results,
-            view: view
-                .into_iter()
-                .flat_map(|result| result.problems)
-                .collect(),
+            view: view.into_iter().flat_map(|it| it.problems).collect(),
             covers_site: node.is_master,
             acknowledged,
         })

@@ -221,8 +221,7 @@ impl PowerCut {
             subject = format!("{subject}; still off: {}", self.missing_nodes.join(", "));
         }
 
-        let [from, until] = [self.from, self.until]
-            .map(|it| humantime::format_rfc3339_seconds(clock::from_unix(it)));
+        let [from, until] = [self.from, self.until].map(clock::format_time);
         let mut lines = vec![format!(
             "All nodes were off without a shutdown from about {from} until {until}. That is a power cut, unless they all crashed or were reset by their watchdogs."
         )];
@@ -235,16 +234,10 @@ impl PowerCut {
 
         let here = cias_notify::local_node(root);
         let remedy = "`cias doctor` shows whether anything is still wrong";
+        let site = &node.site;
         Event {
             is_failure: !self.is_over(),
-            ..Event::report(
-                EventKind::Power,
-                &node.site,
-                &here,
-                &subject,
-                remedy,
-                &lines,
-            )
+            ..Event::report(EventKind::Power, site, &here, &subject, remedy, &lines)
         }
     }
 }

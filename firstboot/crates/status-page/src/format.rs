@@ -1,6 +1,14 @@
 //! Numbers and times in the words of the page and the terminal view.
 
+use std::fmt;
 use std::time::{Duration, UNIX_EPOCH};
+
+use serde::Serialize;
+
+/// The name of an enum's variant, as in JSON.
+pub(crate) fn json_name(variant: impl Serialize) -> String {
+    fmt::from_fn(|out| variant.serialize(out)).to_string()
+}
 
 /// A duration in its largest sensible unit, such as `3 min`.
 pub(crate) fn duration(seconds: u64) -> String {

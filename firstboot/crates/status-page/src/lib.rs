@@ -17,7 +17,6 @@ pub mod readings;
 mod routes;
 pub mod server;
 pub mod snapshot;
-pub mod survival;
 pub mod terminal;
 #[cfg(test)]
 mod testing;

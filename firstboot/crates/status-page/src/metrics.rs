@@ -6,7 +6,10 @@
 use std::borrow::Cow;
 use std::fmt::{self, Display};
 
-use crate::snapshot::{Disk, DiskState, Freshness, GuestState, Level, NodeState, Snapshot};
+use crate::format::json_name;
+use crate::snapshot::{
+    Disk, DiskState, Freshness, GuestState, Level, NodeState, PromiseStatus, Snapshot,
+};
 
 pub(crate) const METRICS_CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
@@ -119,7 +122,7 @@ fn write_health(writer: &mut GaugeWriter, snapshot: &Snapshot) -> fmt::Result {
     writer.begin("nodes", "Nodes and arriving servers in each state.")?;
     for state in NodeState::ALL {
         let nodes = snapshot.nodes.iter().filter(|node| node.state == state);
-        writer.sample(&[("state", state.as_str())], nodes.count())?;
+        writer.sample(&[("state", &json_name(state))], nodes.count())?;
     }
     Ok(())
 }
@@ -131,14 +134,8 @@ fn write_promises(writer: &mut GaugeWriter, snapshot: &Snapshot) -> fmt::Result 
         u8::from(snapshot.health.level == Level::Ok),
     )?;
     writer.begin("promise_state", "1 for the state that a promise is in.")?;
-    for promise in &snapshot.promises {
-        writer.sample(
-            &[
-                ("promise", promise.name.as_str()),
-                ("state", promise.state.as_str()),
-            ],
-            1,
-        )?;
+    for PromiseStatus { name, state, .. } in &snapshot.promises {
+        writer.sample(&[("promise", name.as_str()), ("state", state.as_str())], 1)?;
     }
     Ok(())
 }
@@ -277,7 +274,10 @@ fn write_storage(writer: &mut GaugeWriter, snapshot: &Snapshot) -> fmt::Result {
 fn write_nodes(writer: &mut GaugeWriter, snapshot: &Snapshot) -> fmt::Result {
     writer.begin("node_state", "1 for the state that a node or server is in.")?;
     for node in &snapshot.nodes {
-        writer.sample(&[("node", &node.name), ("state", node.state.as_str())], 1)?;
+        writer.sample(
+            &[("node", &node.name), ("state", &json_name(node.state))],
+            1,
+        )?;
     }
     Ok(())
 }
@@ -311,7 +311,7 @@ fn write_guests(writer: &mut GaugeWriter, snapshot: &Snapshot) -> fmt::Result {
     writer.begin("guests", "Guests in each state.")?;
     for state in GuestState::ALL {
         let guests = snapshot.guests.iter().filter(|guest| guest.state == state);
-        writer.sample(&[("state", state.as_str())], guests.count())?;
+        writer.sample(&[("state", &json_name(state))], guests.count())?;
     }
 
     writer.begin("guest_running", "Whether a guest is known to run.")?;
@@ -332,7 +332,8 @@ fn write_guests(writer: &mut GaugeWriter, snapshot: &Snapshot) -> fmt::Result {
     for guest in &snapshot.guests {
         let vmid = guest.id.to_string();
         let failover = &guest.failover;
-        let mut labels = vec![("vmid", &*vmid), ("outcome", failover.outcome.as_str())];
+        let outcome = json_name(failover.outcome);
+        let mut labels = vec![("vmid", &*vmid), ("outcome", &*outcome)];
         labels.extend(failover.cause.as_deref().map(|text| ("cause", text)));
         labels.extend(failover.remedy.as_deref().map(|text| ("remedy", text)));
         writer.sample(&labels, 1)?;
@@ -346,10 +347,8 @@ fn write_guests(writer: &mut GaugeWriter, snapshot: &Snapshot) -> fmt::Result {
         "When a guest's newest archive was written, or 0.",
     )?;
     for guest in &snapshot.guests {
-        writer.sample(
-            &[("vmid", &guest.id.to_string())],
-            guest.last_backup.unwrap_or(0),
-        )?;
+        let time = guest.last_backup.unwrap_or(0);
+        writer.sample(&[("vmid", &guest.id.to_string())], time)?;
     }
     Ok(())
 }

@@ -18,10 +18,9 @@ use crate::client::get_json;
 use crate::promises::{HealthReading, Promise};
 use crate::readings::{
     BackupsReading, ClusterReading, DisksReading, DoctorReading, ElectionReading, EventsReading,
-    NodeReading, PageSettings, Reading, monotonic_ms,
+    NodeReading, PageSettings, Published, Reading, SurvivalReading, monotonic_ms,
 };
 use crate::snapshot::{CephStorage, Event, Storage};
-use crate::survival::SurvivalReading;
 use crate::timeline::merge_events;
 use crate::token::PageToken;
 
@@ -69,7 +68,7 @@ pub(crate) struct NodeReport {
 
 impl NodeReport {
     pub(crate) fn of_this_node(root: &Sysroot) -> Self {
-        let events = Reading::<EventsReading>::read_last(root);
+        let events = EventsReading::last(root).unwrap_or_default().0;
         Self {
             node: Reading::read_last(root),
             disks: Reading::read_last(root),
@@ -80,7 +79,7 @@ impl NodeReport {
             ceph: Reading::read_last(root),
             backups: Reading::read_last(root),
             doctor: Reading::read_last(root),
-            events: events.map_or_default(|events| events.value.0),
+            events,
             now_ms: monotonic_ms(),
         }
     }
@@ -126,14 +125,12 @@ impl Reports {
                 result.promise = Promise::Cluster;
             }
         }
-        self.nodes.insert(
-            name.clone(),
-            ReportedNode {
-                node,
-                disks,
-                health,
-            },
-        );
+        let reported = ReportedNode {
+            node,
+            disks,
+            health,
+        };
+        self.nodes.insert(name.clone(), reported);
         Some(name)
     }
 }
@@ -177,17 +174,12 @@ struct PollTargets {
 
 impl PollTargets {
     fn read(root: &Sysroot) -> Self {
-        let mut others = BTreeSet::new();
-        if let Some(settings) = Reading::<PageSettings>::read_last(root) {
-            others.extend(settings.value.members.iter().map(|node| node.address));
-        }
-        if let Some(cluster) = Reading::<ClusterReading>::read_last(root) {
-            let online = cluster.value.nodes.iter().filter(|node| node.is_online);
-            others.extend(online.map(|node| node.address));
-        }
+        let members = PageSettings::last(root).unwrap_or_default().members;
+        let mut others: BTreeSet<_> = members.iter().map(|node| node.address).collect();
+        let nodes = ClusterReading::last(root).unwrap_or_default().nodes;
+        others.extend(nodes.iter().filter(|it| it.is_online).map(|it| it.address));
 
-        let election = Reading::<ElectionReading>::read_last(root).filter(Reading::is_fresh);
-        let heard = election.map_or_default(|reading| reading.value);
+        let heard = ElectionReading::fresh(root).unwrap_or_default();
         let mut master = heard.election.vip;
         for node in &heard.nodes {
             if heard.election.master.as_ref() == Some(&node.name) {
@@ -200,8 +192,7 @@ impl PollTargets {
             }
         }
 
-        let own = Reading::<NodeReading>::read_last(root);
-        let own = own.map_or_default(|reading| reading.value);
+        let own = NodeReading::last(root).unwrap_or_default();
         // A server that has not joined yet knows of no node but the Master.
         if others.is_empty() && own.progress.address.is_some() && !own.is_master {
             others.extend(master);
@@ -248,9 +239,8 @@ impl PeerPoller {
     /// The events of all nodes, as far as this one knows them.
     pub(crate) fn timeline(&self) -> Vec<Event> {
         let mut timeline = self.lock().reports.timeline.clone();
-        if let Some(own) = Reading::<EventsReading>::read_last(&self.root) {
-            merge_events(&mut timeline, own.value.0);
-        }
+        let EventsReading(own) = EventsReading::last(&self.root).unwrap_or_default();
+        merge_events(&mut timeline, own);
         timeline
     }
 

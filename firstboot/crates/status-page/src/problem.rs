@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::format::json_name;
 use crate::promises::PromiseState;
 
 /// `unreachable:NODE` is the id of a node that is off or cut off.
@@ -198,10 +199,7 @@ pub enum FindingKind {
 impl FindingKind {
     /// As in JSON.
     pub fn name(self) -> String {
-        serde_json::json!(self)
-            .as_str()
-            .unwrap_or_default()
-            .to_owned()
+        json_name(self)
     }
 
     /// A failure is what stops guests or a node now, or destroys data.

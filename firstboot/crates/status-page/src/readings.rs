@@ -13,9 +13,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::promises::HealthReading;
 use crate::snapshot::{
-    CephStorage, Disk, Election, Event, Freshness, GuestType, Link, NodeLoad, Setup, Storage,
+    CephStorage, Disk, Election, Event, Freshness, Guest, GuestSurvival, Link, NodeLoad, Setup,
+    Storage,
 };
-use crate::survival::SurvivalReading;
 
 /// Every user may read this directory, so no reading may hold a secret.
 pub const READINGS_DIR: &str = "/run/cias/status-page";
@@ -28,6 +28,16 @@ pub trait Published: Serialize + DeserializeOwned {
     const FILE_NAME: &'static str;
     /// An older reading is stale.
     const MAX_AGE: Duration;
+
+    /// The value of the last reading, however old.
+    fn last(root: &Sysroot) -> Option<Self> {
+        Some(Reading::read_last(root)?.value)
+    }
+
+    /// The value of the last reading, unless that is stale.
+    fn fresh(root: &Sysroot) -> Option<Self> {
+        Some(Reading::read_last(root).filter(Reading::is_fresh)?.value)
+    }
 }
 
 /// A value, and when it was read.
@@ -165,17 +175,14 @@ pub struct LedgerNode {
     pub is_online: bool,
 }
 
-/// The guests, as the cluster's file system has them.
+/// The guests, as the cluster's file system has them. The server adds their states, backups and
+/// failovers.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct GuestsReading(pub Vec<ConfiguredGuest>);
+pub struct GuestsReading(pub Vec<Guest>);
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct ConfiguredGuest {
-    pub id: u32,
-    pub name: String,
-    pub kind: GuestType,
-    pub node: String,
-}
+/// Whether each guest would survive the loss of its node, by id. Only the Master publishes these.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct SurvivalReading(pub BTreeMap<u32, GuestSurvival>);
 
 /// The Unix time of each guest's newest archive. Only the Master reads these.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]

@@ -10,7 +10,7 @@ use cias_web::{Limits, Rejection, RunningServer, Server};
 
 use crate::access::AccessList;
 use crate::peers::PeerPoller;
-use crate::readings::{PageSettings, Reading};
+use crate::readings::{PageSettings, Published};
 use crate::routes::Routes;
 use crate::token::PageToken;
 
@@ -44,8 +44,7 @@ impl StatusServer {
 
     /// Follows the settings that the collector has published. Without any, the port is closed.
     pub fn apply_settings(&mut self) -> Result<()> {
-        let settings = Reading::<PageSettings>::read_last(&self.root);
-        let settings = settings.map_or_default(|reading| reading.value);
+        let settings = PageSettings::last(&self.root).unwrap_or_default();
         if !settings.is_enabled {
             self.running = None;
             return Ok(());

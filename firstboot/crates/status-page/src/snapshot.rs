@@ -9,7 +9,6 @@ use std::net::Ipv4Addr;
 use serde::{Deserialize, Serialize};
 
 use crate::promises::{Promise, PromiseState};
-use crate::survival::GuestSurvival;
 
 /// Raised when a field is removed or changes its meaning.
 pub const SNAPSHOT_SCHEMA: u32 = 1;
@@ -157,19 +156,6 @@ impl NodeState {
         Self::Absent,
     ];
 
-    pub(crate) fn as_str(self) -> &'static str {
-        match self {
-            Self::Online => "online",
-            Self::Installing => "installing",
-            Self::Joining => "joining",
-            Self::Starting => "starting",
-            Self::Failed => "failed",
-            Self::Maintenance => "maintenance",
-            Self::Unreachable => "unreachable",
-            Self::Absent => "absent",
-        }
-    }
-
     pub(crate) fn level(self) -> Level {
         match self {
             Self::Online => Level::Ok,
@@ -284,12 +270,13 @@ pub struct CephPool {
     pub needed_nodes: BTreeSet<String>,
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Guest {
     pub id: u32,
     pub name: String,
     pub kind: GuestType,
     pub node: String,
+    #[serde(default)]
     pub state: GuestState,
     /// When the newest finished archive was written; `None` if none is known.
     pub last_backup: Option<u64>,
@@ -298,14 +285,15 @@ pub struct Guest {
     pub failover: GuestSurvival,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum GuestType {
+    #[default]
     Vm,
     Container,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum GuestState {
     Running,
@@ -313,20 +301,12 @@ pub enum GuestState {
     /// Paused by fencing.
     Frozen,
     /// The guest's node does not say.
+    #[default]
     Unknown,
 }
 
 impl GuestState {
     pub(crate) const ALL: [Self; 4] = [Self::Running, Self::Stopped, Self::Frozen, Self::Unknown];
-
-    pub(crate) fn as_str(self) -> &'static str {
-        match self {
-            Self::Running => "running",
-            Self::Stopped => "stopped",
-            Self::Frozen => "frozen",
-            Self::Unknown => "unknown",
-        }
-    }
 
     pub(crate) fn level(self) -> Level {
         match self {
@@ -334,6 +314,47 @@ impl GuestState {
             Self::Stopped => Level::Off,
             Self::Frozen => Level::Error,
             Self::Unknown => Level::Warning,
+        }
+    }
+}
+
+/// Whether a guest would survive the loss of its node.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GuestSurvival {
+    pub outcome: FailoverOutcome,
+    /// Why the guest would not simply restart.
+    pub cause: Option<String>,
+    /// What the administrator can change.
+    pub remedy: Option<String>,
+    /// Whether another node has the memory for the guest; `None` if something else decides.
+    pub has_room: Option<bool>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum FailoverOutcome {
+    Restarts,
+    NeedsRestore,
+    MayStayDown,
+    StaysDown,
+    /// The guest does not run.
+    StaysOff,
+    /// No Master has answered lately.
+    #[default]
+    #[serde(other)]
+    Unknown,
+}
+
+impl FailoverOutcome {
+    /// The rest of a sentence that begins with one guest or several.
+    pub fn prediction(self) -> &'static str {
+        match self {
+            Self::Restarts => "would restart",
+            Self::NeedsRestore => "would need a restore",
+            Self::MayStayDown => "might stay down",
+            Self::StaysDown => "would stay down",
+            Self::StaysOff => "would stay off",
+            Self::Unknown => "might or might not restart",
         }
     }
 }

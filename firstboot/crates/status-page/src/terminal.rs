@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use cias_host::colour::Palette;
 use cias_host::text::line;
 
-use crate::format::{bytes, count_of, duration, thousands, utc_time};
+use crate::format::{bytes, count_of, duration, json_name, thousands, utc_time};
 use crate::snapshot::{Election, GuestState, Level, Node, Snapshot, Storage};
 
 const MAX_FINDINGS: usize = 5;
@@ -95,10 +95,8 @@ impl Screen {
             return;
         }
         self.add_plain("");
-        self.add_plain(format!(
-            "Master   {}",
-            describe_election(&snapshot.election)
-        ));
+        let election = describe_election(&snapshot.election);
+        self.add_plain(format!("Master   {election}"));
         if let Some(storage) = &snapshot.storage {
             self.add_plain(format!("MooseFS  {}", describe_storage(storage)));
         }
@@ -111,15 +109,12 @@ impl Screen {
             ));
         }
 
-        let mut counts = vec![thousands(snapshot.guests.len() as u64)];
+        let guests = &snapshot.guests;
+        let mut counts = vec![thousands(guests.len() as u64)];
         for state in GuestState::ALL {
-            let count = snapshot
-                .guests
-                .iter()
-                .filter(|it| it.state == state)
-                .count();
+            let count = guests.iter().filter(|it| it.state == state).count();
             if count > 0 {
-                counts.push(format!("{} {}", thousands(count as u64), state.as_str()));
+                counts.push(format!("{} {}", thousands(count as u64), json_name(state)));
             }
         }
         self.add_plain(format!("Guests   {}", counts.join(", ")));
@@ -175,11 +170,8 @@ pub fn cluster_lines(snapshot: &Snapshot) -> Vec<String> {
     lines.extend(summary.filter(|text| !text.is_empty()));
 
     for event in snapshot.events.iter().take(MAX_EVENTS).rev() {
-        lines.push(format!(
-            "Event    {}: {}",
-            utc_time(event.time_ms),
-            event.title
-        ));
+        let time = utc_time(event.time_ms);
+        lines.push(format!("Event    {time}: {}", event.title));
     }
     for link in &snapshot.links {
         lines.push(format!("Open     {} ({})", link.url, link.label));
@@ -190,7 +182,7 @@ pub fn cluster_lines(snapshot: &Snapshot) -> Vec<String> {
 /// The line of one server, whose name is padded to `width`.
 pub fn node_line(node: &Node, width: usize) -> String {
     let address = node.address.map_or_default(|it| it.to_string());
-    let state = node.state.as_str();
+    let state = json_name(node.state);
     format!(
         "{:width$}  {address:15} {state:11} {}",
         node.name,

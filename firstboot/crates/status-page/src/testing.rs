@@ -6,10 +6,9 @@ use crate::assemble::Inputs;
 use crate::peers::{ReportedNode, Reports};
 use crate::promises::{HealthReading, ProbeResult, Promise};
 use crate::readings::{
-    ClusterReading, ConfiguredGuest, ElectionReading, GuestsReading, HeardNode, LedgerNode,
-    NodeReading, Reading,
+    ClusterReading, ElectionReading, GuestsReading, HeardNode, LedgerNode, NodeReading, Reading,
 };
-use crate::snapshot::{Election, Event, GuestType, Level, Snapshot};
+use crate::snapshot::{Election, Event, Guest, GuestType, Level, Snapshot};
 
 pub(crate) fn event(id: &str, time_ms: u64) -> Event {
     Event {
@@ -57,11 +56,12 @@ pub(crate) fn healthy_cluster(node_count: u8, guest_count: u32) -> Inputs {
         });
     }
 
-    let guests = guest_ids.map(|id| ConfiguredGuest {
+    let guests = guest_ids.map(|id| Guest {
         id,
         name: format!("guest-{id}"),
         kind: GuestType::Vm,
         node: format!("node-{}", node_of(id)),
+        ..Guest::default()
     });
     let election = Election {
         is_voting: true,

@@ -21,11 +21,9 @@ pub fn acknowledge(root: &Sysroot, id: &str) -> Result<String> {
         problems.extend(tracked.view);
         // Only a node's page knows whether its data are stale.
         let stale = Problem::new(PromiseState::Warning, STALE_PROBLEM, "");
-        problems.extend(
-            known_nodes(root)?
-                .iter()
-                .map(|node| stale.clone().on(&node.name)),
-        );
+        for node in known_nodes(root)? {
+            problems.push(stale.clone().on(&node.name));
+        }
         problems.retain(|it| it.state.needs_attention());
 
         let Some(problem) = problems.iter().find(|it| it.id == id) else {

@@ -64,30 +64,17 @@ fn handle_request(system: &System, request: &DoctorRequest) -> Result<Value> {
     }?)
 }
 
-fn request_fix(system: &System, peer: &ClusterPeer, fix: &Fix) -> Result<()> {
-    send_request(system, peer, &DoctorRequest::Fix(fix.clone()), FIX_TIMEOUT)
-}
-
-fn request_membership(system: &System, peer: &ClusterPeer) -> Result<MembershipFiles> {
-    send_request(system, peer, &DoctorRequest::Membership, FIX_TIMEOUT)
-}
-
-fn request_local_membership(system: &System, peer: &ClusterPeer) -> Result<MembershipFiles> {
-    send_request(system, peer, &DoctorRequest::LocalMembership, FIX_TIMEOUT)
-}
-
-/// Sends a request to a node, which may be this one. The functions above fix the type of each
+/// Sends a request of a fix to a node, which may be this one. [`handle_request`] has the type of each
 /// reply.
 fn send_request<T: serde::de::DeserializeOwned>(
     system: &System,
     peer: &ClusterPeer,
     request: &DoctorRequest,
-    timeout: Duration,
 ) -> Result<T> {
     if peer.name == journal::read_identity(&system.root)?.name {
         return Ok(serde_json::from_value(handle_request(system, request)?)?);
     }
-    remote::call(system, peer, "consult", request, timeout)
+    remote::call(system, peer, "consult", request, FIX_TIMEOUT)
 }
 
 /// `cias consult`: answers another node's doctor.
@@ -150,10 +137,7 @@ impl Diagnosis {
         if problems.is_empty() {
             return;
         }
-        let root = root.clone();
-        if let Some(Ok(ids)) = wait::within(pace.response_timeout() / 5, move || {
-            acknowledged::read(&root)
-        }) {
+        if let Some(ids) = read_briefly(root, pace, acknowledged::read) {
             acknowledged::apply(&ids, &mut problems);
         }
         for problem in problems {
@@ -176,11 +160,7 @@ impl Diagnosis {
     }
 
     pub fn to_text(&self) -> String {
-        let mut lines: Vec<String> = self
-            .fixed
-            .iter()
-            .map(|fix| format!("done on {fix}"))
-            .collect();
+        let mut lines = Vec::from_iter(self.fixed.iter().map(|fix| format!("done on {fix}")));
         lines.extend(self.findings.iter().flat_map(lines_of));
         let pending = text::line(&self.pending.join("; "));
         match (self.findings.is_empty(), pending.is_empty()) {
@@ -207,16 +187,24 @@ impl Diagnosis {
     }
 }
 
+/// `None` if `read` fails, or does not end soon. An `/etc/pve` that fails or hangs is a finding.
+fn read_briefly<T: Send + 'static>(
+    root: &Sysroot,
+    pace: Pace,
+    read: fn(&Sysroot) -> Result<T>,
+) -> Option<T> {
+    let root = root.clone();
+    wait::within(pace.response_timeout() / 5, move || read(&root))?.ok()
+}
+
 /// A finding as it is printed.
 fn lines_of(problem: &Problem) -> Vec<String> {
-    let mut lines = vec![format!("{}: {}", problem.node, problem.message)];
+    let mut first = format!("{}: {}", problem.node, problem.message);
     if problem.state.can_be_acknowledged() {
         let id = quote::argument(&problem.id);
-        lines[0] = format!(
-            "{} (to accept it: `cias doctor --acknowledge {id}`)",
-            lines[0]
-        );
+        first = format!("{first} (to accept it: `cias doctor --acknowledge {id}`)");
     }
+    let mut lines = vec![first];
     if let Some(command) = &problem.command {
         lines.push(match &problem.fix {
             Some(fix) => format!("    run there: {command}   # {}", fix::describe(fix)),
@@ -279,7 +267,7 @@ fn fix_all(system: &System, site: &Site, pace: Pace, diagnosis: &mut Diagnosis) 
 
         let mut catch_up = Duration::ZERO;
         for peer in known_nodes(root)?.iter().filter(|peer| peer.name == *node) {
-            match request_fix(system, peer, fix) {
+            match send_request(system, peer, &DoctorRequest::Fix(fix.clone())) {
                 Ok(()) => {
                     diagnosis.fixed.push(description.clone());
                     catch_up = CATCH_UP_TIMEOUT;

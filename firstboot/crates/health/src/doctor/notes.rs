@@ -3,10 +3,10 @@
 
 use std::path::Path;
 
+use anyhow::Result;
 use cias_cluster::root_keys::{self, ROOT_AUTHORIZED_KEYS};
 use cias_host::system::Sysroot;
 use cias_host::text::line;
-use cias_host::wait::within;
 use cias_platform::guests::config::GuestConfig;
 use cias_platform::storage::MOOSEFS_MOUNT_POINT;
 use cias_site::installed;
@@ -14,43 +14,33 @@ use cias_storage::moosefs::detect::{self, MooseFsOrigin};
 use cias_storage::moosefs::file_users;
 use cias_storage::recovery::settings::RecoveryRecord;
 
+use super::read_briefly;
 use crate::probes::Pace;
 
 pub(super) fn collect(root: &Sysroot, pace: Pace) -> Vec<String> {
-    [
-        unprotected_writes(root, pace),
-        kept_chunks(root, pace),
-        keys_outside_site(root, pace),
-    ]
-    .concat()
+    let mut notes = unprotected_writes(root, pace);
+    notes.extend(read_briefly(root, pace, kept_chunks).flatten());
+    notes.extend(read_briefly(root, pace, keys_outside_site).unwrap_or_default());
+    notes
 }
 
-fn keys_outside_site(root: &Sysroot, pace: Pace) -> Vec<String> {
-    let root = root.clone();
-    let read = move || root_keys::keys_outside_site(&root, &installed::load(&root)?.site.ssh_keys);
+fn keys_outside_site(root: &Sysroot) -> Result<Vec<String>> {
+    let keys = root_keys::keys_outside_site(root, &installed::load(root)?.site.ssh_keys)?;
     let describe = |key: &String| {
         format!(
             "{} can log in as root, but is not in site.ssh_keys: add it there, or delete it from {ROOT_AUTHORIZED_KEYS}",
             line(&root_keys::describe_key(key))
         )
     };
-    match within(pace.response_timeout() / 5, read) {
-        Some(Ok(keys)) => keys.iter().map(describe).collect(),
-        // An `/etc/pve` that fails or hangs is a finding.
-        _ => Vec::new(),
-    }
+    Ok(keys.iter().map(describe).collect())
 }
 
 /// A note until the administrator has accepted a recovery.
-fn kept_chunks(root: &Sysroot, pace: Pace) -> Vec<String> {
-    let root = root.clone();
-    // An `/etc/pve` that fails or hangs is a finding.
-    match within(pace.response_timeout() / 5, move || RecoveryRecord::read(&root)) {
-        Some(Ok(record)) if record.keeps_chunks() => vec![
-            "no chunk from before the recovery frees its space until you run `cias recover --accept`".to_owned(),
-        ],
-        _ => Vec::new(),
-    }
+fn kept_chunks(root: &Sysroot) -> Result<Option<String>> {
+    let note =
+        "no chunk from before the recovery frees its space until you run `cias recover --accept`";
+    let record = RecoveryRecord::read(root)?;
+    Ok(record.keeps_chunks().then(|| note.to_owned()))
 }
 
 fn unprotected_writes(root: &Sysroot, pace: Pace) -> Vec<String> {

@@ -66,11 +66,11 @@ pub(crate) fn findings(root: &Sysroot, me: &str, nodes: &[ExaminedNode]) -> Vec<
     if let Some(finding) = unfinished_rebuild(&answered).or_else(|| split_brain(me, &answered)) {
         all.push(finding);
     } else {
-        let of_databases: Vec<Problem> = split_rings::split_findings(stack, nodes, &answered)
-            .unwrap_or_else(|| database_findings(stack, me, &answered, &off))
-            .into_iter()
-            .map(|finding| withhold_unsafe_remedy(finding, &all))
-            .collect();
+        let mut of_databases = split_rings::split_findings(stack, nodes, &answered)
+            .unwrap_or_else(|| database_findings(stack, me, &answered, &off));
+        for finding in &mut of_databases {
+            withhold_unsafe_remedy(finding, &all);
+        }
         all.extend(of_databases);
     }
     let sites: Vec<_> = answered
@@ -80,17 +80,9 @@ pub(crate) fn findings(root: &Sysroot, me: &str, nodes: &[ExaminedNode]) -> Vec<
     all.extend(site_file::findings(&sites));
     all.extend(version_finding(me, &answered));
     all.extend(clock_findings(root, &answered));
-    all.extend(master_findings(
-        root,
-        me,
-        &answered,
-        off.len() * 2 >= nodes.len(),
-    ));
-    all.extend(
-        nodes
-            .iter()
-            .filter_map(|node| unreachable_finding(me, node)),
-    );
+    let is_majority_lost = off.len() * 2 >= nodes.len();
+    all.extend(master_findings(root, me, &answered, is_majority_lost));
+    all.extend(nodes.iter().filter_map(|it| unreachable_finding(me, it)));
 
     all.retain(|finding| finding.node == me || !is_in_maintenance(nodes, &finding.node));
     all.sort_by_key(|finding| finding.kind);
@@ -130,18 +122,13 @@ fn reported_findings(answered: &[ReportingNode], off: &[&ClusterPeer]) -> Vec<Pr
     all
 }
 
-fn withhold_unsafe_remedy(finding: Problem, others: &[Problem]) -> Problem {
+fn withhold_unsafe_remedy(finding: &mut Problem, others: &[Problem]) {
     let has_deeper_cause = others
         .iter()
         .any(|cause| cause.node == finding.node && cause.kind.forbids_database_fixes());
     if has_deeper_cause {
-        Problem {
-            command: None,
-            fix: None,
-            ..finding
-        }
-    } else {
-        finding
+        finding.command = None;
+        finding.fix = None;
     }
 }
 
@@ -201,11 +188,8 @@ fn split_brain(me: &str, answered: &[ReportingNode]) -> Option<Problem> {
     let message = format!(
         "{one} and {other} each write to an /etc/pve of their own: restart neither, for when they meet all changes of one side are lost"
     );
-    Some(
-        Problem::of_kind(FindingKind::TwoHistories, "two-histories", message)
-            .reported_by(me)
-            .with_command(REBUILD_COMMAND),
-    )
+    let finding = Problem::of_kind(FindingKind::TwoHistories, "two-histories", message);
+    Some(finding.reported_by(me).with_command(REBUILD_COMMAND))
 }
 
 fn database_findings(
@@ -303,12 +287,8 @@ fn missing_quorum_findings(
     off: &[&ClusterPeer],
 ) -> Vec<Problem> {
     let finding = |why: &str| {
-        Problem::of_kind(
-            FindingKind::NoQuorum,
-            NO_QUORUM_PROBLEM,
-            format!("no quorum, so that /etc/pve is read-only: {why}"),
-        )
-        .reported_by(me)
+        let message = format!("no quorum, so that /etc/pve is read-only: {why}");
+        Problem::of_kind(FindingKind::NoQuorum, NO_QUORUM_PROBLEM, message).reported_by(me)
     };
     if off.is_empty() {
         let why = format!(
@@ -389,11 +369,8 @@ fn version_finding(me: &str, answered: &[ReportingNode]) -> Option<Problem> {
         "the nodes have different versions of Proxmox VE: {}; a running VM may not migrate to an older one",
         versions.join("; ")
     );
-    Some(
-        Problem::of_kind(FindingKind::Release, PVE_VERSIONS_PROBLEM, message)
-            .reported_by(me)
-            .with_command("cias update"),
-    )
+    let finding = Problem::of_kind(FindingKind::Release, PVE_VERSIONS_PROBLEM, message);
+    Some(finding.reported_by(me).with_command("cias update"))
 }
 
 /// The median clock is the reference; on a tie, the Master's.

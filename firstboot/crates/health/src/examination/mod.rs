@@ -115,21 +115,18 @@ pub(crate) fn examine(
 
     let mut findings = guests::running_twice(&nodes, |kind, id| guests::owner(root, kind, id));
     findings.extend(compare::findings(root, &me.name, &nodes));
-    findings.extend(
-        members_without_vote(root)
-            .into_iter()
-            .filter(|finding| !compare::is_in_maintenance(&nodes, &finding.node)),
-    );
+    let mut without_vote = members_without_vote(root);
+    without_vote.retain(|finding| !compare::is_in_maintenance(&nodes, &finding.node));
+    findings.extend(without_vote);
     findings.sort_by_key(|finding| finding.kind);
 
     // The monitor knows what becomes of a lost node's guests.
     let view = crate::read_fresh(root).unwrap_or_default().view;
-    for lost in findings
-        .iter_mut()
-        .filter(|it| it.name() == UNREACHABLE_PROBLEM)
-    {
-        if let Some(tracked) = view.iter().find(|it| it.id == lost.id) {
-            lost.message.clone_from(&tracked.message);
+    for finding in &mut findings {
+        if finding.name() == UNREACHABLE_PROBLEM
+            && let Some(tracked) = view.iter().find(|it| it.id == finding.id)
+        {
+            finding.message.clone_from(&tracked.message);
         }
     }
     Ok(Examination { nodes, findings })
@@ -177,16 +174,12 @@ fn members_without_vote(root: &Sysroot) -> Vec<Problem> {
     let Some(view) = ElectorView::read_fresh(root) else {
         return Vec::new();
     };
-    let missing = missing_votes(&view, &FailoverReport::read_last(root))
-        .into_iter()
-        .filter(|vote| vote.is_heard);
-    missing
-        .map(|vote| {
-            Problem::of_node(
-                FindingKind::NoVote,
-                &vote.node,
-                format!("it has no vote, as {}: {}", vote.reason, vote.remedy),
-            )
-        })
-        .collect()
+    let mut findings = Vec::new();
+    for vote in missing_votes(&view, &FailoverReport::read_last(root)) {
+        if vote.is_heard {
+            let message = format!("it has no vote, as {}: {}", vote.reason, vote.remedy);
+            findings.push(Problem::of_node(FindingKind::NoVote, &vote.node, message));
+        }
+    }
+    findings
 }

@@ -22,41 +22,29 @@ struct ProblemLabel {
     state: PromiseState,
 }
 
-impl From<Problem> for WireProblem {
-    fn from(problem: Problem) -> Self {
-        Self {
-            kind: problem.kind,
-            node: problem.node,
-            found: problem.message,
-            cure: problem.command,
-            fix: problem.fix,
-            mailed: problem.is_mailed,
-            problem: ProblemLabel {
-                id: problem.id,
-                state: problem.state,
-            },
-        }
-    }
-}
-
-impl From<WireProblem> for Problem {
-    fn from(sent: WireProblem) -> Self {
-        Self {
-            id: sent.problem.id,
-            state: sent.problem.state,
-            command: sent.cure,
-            fix: sent.fix,
-            is_mailed: sent.mailed,
-            ..Self::of_node(sent.kind, &sent.node, sent.found)
-        }
-    }
-}
-
 pub(crate) fn serialize<S: Serializer>(problems: &[Problem], out: S) -> Result<S::Ok, S::Error> {
-    out.collect_seq(problems.iter().cloned().map(WireProblem::from))
+    out.collect_seq(problems.iter().cloned().map(|problem| WireProblem {
+        kind: problem.kind,
+        node: problem.node,
+        found: problem.message,
+        cure: problem.command,
+        fix: problem.fix,
+        mailed: problem.is_mailed,
+        problem: ProblemLabel {
+            id: problem.id,
+            state: problem.state,
+        },
+    }))
 }
 
 pub(super) fn deserialize<'de, D: Deserializer<'de>>(input: D) -> Result<Vec<Problem>, D::Error> {
-    let sent = Vec::<WireProblem>::deserialize(input)?;
-    Ok(sent.into_iter().map(Problem::from).collect())
+    let problem = |sent: WireProblem| Problem {
+        id: sent.problem.id,
+        state: sent.problem.state,
+        command: sent.cure,
+        fix: sent.fix,
+        is_mailed: sent.mailed,
+        ..Problem::of_node(sent.kind, &sent.node, sent.found)
+    };
+    Ok(Vec::deserialize(input)?.into_iter().map(problem).collect())
 }

@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result};
+use cias_host::clock;
 use cias_host::runner::Command;
 use cias_host::system::{Sysroot, System};
 use cias_platform::backup_jobs::JobOptions;
@@ -150,10 +151,8 @@ impl Check for Backups {
     fn run(&mut self, system: &System, node: &ProbedNode) -> Result<Outcome> {
         let root = &system.root;
         if !pmxcfs::claims_writable(root) || services_were_stopped(root) {
-            return Ok(Some(vec![pending(
-                "backups",
-                "the backups are checked once /etc/pve and the storages are back",
-            )]));
+            let message = "the backups are checked once /etc/pve and the storages are back";
+            return Ok(Some(vec![pending("backups", message)]));
         }
 
         let outcome = check(system, node)?;
@@ -161,11 +160,8 @@ impl Check for Backups {
         let is_own = |id: &String| {
             id.ends_with(&format!("@{me}")) && outcome.iter().flatten().any(|it| it.id == *id)
         };
-        let mut alerts = BTreeSet::new();
-        for peer in cias_cluster::peers::all(root)? {
-            let accounts = accounts_file(&peer.name).read_or_default(root)?;
-            alerts.extend(accounts.into_values().flat_map(|it| it.alerts));
-        }
+        let accounts = accounts_of_members(root)?.into_iter();
+        let alerts: BTreeSet<String> = accounts.flat_map(|(_, it)| it.alerts).collect();
         self.alerts_of_others = alerts.into_iter().filter(|id| !is_own(id)).collect();
         Ok(outcome)
     }
@@ -184,11 +180,9 @@ fn check(system: &System, node: &ProbedNode) -> Result<Outcome> {
 
     let mut own_guests = BTreeMap::new();
     for kind in GuestKind::ALL {
-        own_guests.extend(
-            config::guests_of_node(root, me, kind)?
-                .into_iter()
-                .map(|id| (id, kind)),
-        );
+        for id in config::guests_of_node(root, me, kind)? {
+            own_guests.insert(id, kind);
+        }
     }
     let mut accounts = accounts_to_hand_over(root, &recorded, &own_guests)?;
     own_guests.retain(|id, _| jobs.iter().any(|(_, job)| covers(job, me, *id)));
@@ -198,11 +192,8 @@ fn check(system: &System, node: &ProbedNode) -> Result<Outcome> {
         let mailed = RecordFiles::default().read(root, Scope::Node)?;
         let mut search = BackupSearch::new(system)?;
         for (id, kind) in own_guests {
-            let own_jobs: Vec<_> = jobs
-                .iter()
-                .map(|(_, job)| job)
-                .filter(|job| covers(job, me, id))
-                .collect();
+            let all_jobs = jobs.iter().map(|(_, job)| job);
+            let own_jobs: Vec<_> = all_jobs.filter(|job| covers(job, me, id)).collect();
             let mut account = match recorded.get(&id) {
                 Some(account) => account.clone(),
                 None => inherited_account(root, id)?,
@@ -237,6 +228,15 @@ pub(crate) fn local_backups(root: &Sysroot) -> Result<Vec<(u32, u64)>> {
         .collect())
 }
 
+fn accounts_of_members(root: &Sysroot) -> Result<Vec<(u32, GuestAccount)>> {
+    let mut accounts = Vec::new();
+    for peer in cias_cluster::peers::all(root)? {
+        accounts.extend(accounts_file(&peer.name).read_or_default(root)?);
+    }
+    Ok(accounts)
+}
+
+/// Includes the files of former members, and skips those that are damaged.
 fn accounts_of_all_nodes(root: &Sysroot) -> Result<Vec<(u32, GuestAccount)>> {
     let files = root.try_list_dir(OWED_BACKUPS_DIR)?;
     let read = |file| root.read_json::<Accounts>(&format!("{OWED_BACKUPS_DIR}/{file}"));
@@ -271,14 +271,10 @@ fn accounts_to_hand_over(
 
 /// The newest account that another node has for a guest, or an empty one.
 fn inherited_account(root: &Sysroot, id: u32) -> Result<GuestAccount> {
-    let mut accounts = Vec::new();
-    for peer in cias_cluster::peers::all(root)? {
-        accounts.extend(accounts_file(&peer.name).read_or_default(root)?.remove(&id));
-    }
-    Ok(accounts
-        .into_iter()
-        .max_by_key(|it| it.total.since)
-        .unwrap_or_default())
+    let mut accounts = accounts_of_members(root)?;
+    accounts.retain(|(guest, _)| *guest == id);
+    let newest = accounts.into_iter().max_by_key(|(_, it)| it.total.since);
+    Ok(newest.map_or_default(|(_, account)| account))
 }
 
 /// The node's wall clock, in seconds since 1970.
@@ -304,7 +300,7 @@ struct BackupSearch<'a> {
 
 impl<'a> BackupSearch<'a> {
     fn new(system: &'a System<'a>) -> Result<Self> {
-        let utc_now = seconds_of(SystemTime::now());
+        let utc_now = clock::unix_now();
         Ok(Self {
             system,
             now: local_time(system)?,
@@ -470,7 +466,7 @@ impl<'a> BackupSearch<'a> {
     /// none, and has its own finding.
     fn backups_on_server(&self, kind: GuestKind, id: u32, storage: &str, due: u64) -> Vec<u64> {
         // A listing that is older than the due time, or than the guest's last backup, lacks that.
-        let run_time = seconds_of(SystemTime::now()).saturating_sub(self.utc_now);
+        let run_time = clock::unix_now().saturating_sub(self.utc_now);
         let due_age = (self.now + run_time).saturating_sub(due);
         let backup_age = self.now - self.logged_backup(id, "").unwrap_or(0);
         let max_age = IDLE_MAX_AGE.min(Duration::from_secs(due_age.min(backup_age)));
@@ -492,14 +488,8 @@ impl<'a> BackupSearch<'a> {
             if !text.contains("Finished Backup of VM") || !text.contains(target) {
                 return None;
             }
-            let age = root
-                .path(&log)
-                .metadata()
-                .ok()?
-                .modified()
-                .ok()?
-                .elapsed()
-                .ok()?;
+            let metadata = root.path(&log).metadata().ok()?;
+            let age = metadata.modified().ok()?.elapsed().ok()?;
             self.now.checked_sub(age.as_secs())
         };
         ["qemu", "openvz", "lxc"]
@@ -525,7 +515,7 @@ fn storage_of(job: &JobOptions) -> &str {
     job.get("storage").map_or(DEFAULT_STORAGE, String::as_str)
 }
 
-fn seconds_of(time: SystemTime) -> u64 {
+pub(crate) fn seconds_of(time: SystemTime) -> u64 {
     time.duration_since(UNIX_EPOCH)
         .unwrap_or_default()
         .as_secs()

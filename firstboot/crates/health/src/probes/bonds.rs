@@ -53,8 +53,7 @@ pub(super) fn check(system: &System, _: &ProbedNode) -> Result<Outcome> {
 }
 
 /// Reports an uneven bond even while it is on its fastest NIC, because the next boot may differ.
-#[expect(clippy::unnecessary_wraps, reason = "the signature of every probe")]
-pub(super) fn check_speeds(system: &System, node: &ProbedNode) -> Result<Outcome> {
+pub(super) fn check_speeds(system: &System, node: &ProbedNode) -> Vec<Problem> {
     let mut problems = Vec::new();
     if !system.root.exists(PREFER_FASTEST_MARKER) {
         for bond in uneven_bonds(&system.root, &node.site) {
@@ -67,7 +66,7 @@ pub(super) fn check_speeds(system: &System, node: &ProbedNode) -> Result<Outcome
             problems.push(Problem::of_kind(FindingKind::Network, id, message));
         }
     }
-    Ok(Some(problems))
+    problems
 }
 
 #[cfg(test)]

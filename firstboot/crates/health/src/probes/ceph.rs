@@ -15,11 +15,13 @@ use cias_platform::ceph::{self, CephDaemons, CephStatus, CrushMap, OsdMap};
 use cias_platform::cluster::members::Members;
 use cias_platform::{capabilities, pmxcfs};
 use cias_state::shared_storage::SharedStorage;
+use cias_status_page::problem::CEPH_SETUP_PROBLEM;
 use cias_status_page::promises::{HealthReading, Problem, Promise, PromiseState};
 use cias_status_page::readings::Reading;
 use cias_storage::ceph::health::{ACCESS_PROBE, CephView, NodePresence, write_problem};
 use cias_storage::ceph::noout;
 use cias_storage::ceph::placement::Placement;
+use cias_storage::ceph::setup::SetupProgress;
 
 use super::{Check, Outcome, ProbedNode, Scope, pending, warning};
 use crate::alerts::record::RecordFiles;
@@ -78,7 +80,7 @@ impl Check for CephHealth {
         }
 
         raise_priority();
-        match self.ask(system, node) {
+        match self.ask(system, is_of_site) {
             Ok(result) => {
                 *last_result() = result;
                 Ok(outcome_for(Promise::Cluster))
@@ -103,7 +105,7 @@ impl Drop for CephHealth {
 }
 
 impl CephHealth {
-    fn ask(&mut self, system: &System, node: &ProbedNode) -> Result<CephResult> {
+    fn ask(&mut self, system: &System, is_of_site: bool) -> Result<CephResult> {
         let root = &system.root;
         if !capabilities::of(root).manages_ceph {
             let complaint = ceph::health_complaint(system)?;
@@ -139,7 +141,6 @@ impl CephHealth {
             daemons,
             ..
         } = self.layout.insert(layout);
-        let is_of_site = SharedStorage::of(&system.root, &node.site).has_ceph();
         // Until then, the setup's own probe says what is missing.
         if is_of_site && map.data_pools().next().is_none() {
             return Ok(CephResult::Unused);
@@ -187,23 +188,22 @@ fn raise_priority() {
 }
 
 /// The other nodes ask only about writes, without which their own guests stand still.
-#[expect(clippy::unnecessary_wraps, reason = "the signature of every probe")]
-pub(super) fn check_writes(system: &System, node: &ProbedNode) -> Result<Outcome> {
+pub(super) fn check_writes(system: &System, node: &ProbedNode) -> Outcome {
     let root = &system.root;
     let is_of_site = SharedStorage::of(root, &node.site).has_ceph();
     let has_ceph = capabilities::of(root).manages_ceph
         && (is_of_site || ceph::is_linked(root))
         && ceph::is_set_up(root).unwrap_or(true);
     if !has_ceph {
-        return Ok(None);
+        return None;
     }
 
     raise_priority();
-    Ok(match CephStatus::read(system) {
+    match CephStatus::read(system) {
         Ok(status) if is_of_site && status.pgmap.num_pgs == 0 => None,
         Ok(status) => Some(Vec::from_iter(write_problem(&status))),
         Err(_) => Some(vec![no_answer(Promise::Writes).with_command("ceph status")]),
-    })
+    }
 }
 
 /// Whether Ceph answers the Master, but not this node. [`check_writes`] raises no alert, because it
@@ -292,6 +292,19 @@ fn no_answer(promise: Promise) -> Problem {
     let id = format!("{CEPH_PROBE}-{subject}");
     let message = format!("the state of Ceph's {subject} is unknown: it does not answer");
     Problem::new(PromiseState::Unknown, id, message)
+}
+
+/// Says what is missing while CIAS sets Ceph up.
+pub(super) fn check_setup(system: &System, node: &ProbedNode) -> Result<Outcome> {
+    if !SharedStorage::of(&system.root, &node.site).has_ceph() {
+        return Ok(None);
+    }
+    let problem = match SetupProgress::read(&system.root)? {
+        Some(setup) if setup.keeps_failing => warning(CEPH_SETUP_PROBLEM, setup.message),
+        Some(setup) => pending(CEPH_SETUP_PROBLEM, setup.message),
+        None => return Ok(Some(Vec::new())),
+    };
+    Ok(Some(vec![problem]))
 }
 
 #[cfg(test)]

@@ -19,10 +19,10 @@ const WARNING_SECONDS: u64 = 10 * 86_400;
 
 const NO_PMXCFS: &str = "the certificates are checked once /etc/pve is back";
 
-pub(super) fn check_node(system: &System, node: &ProbedNode) -> Result<Outcome> {
+pub(super) fn check_node(system: &System, node: &ProbedNode) -> Result<Vec<Problem>> {
     let root = &system.root;
     if !pmxcfs::is_mounted(root) {
-        return Ok(Some(vec![pending("certificates", NO_PMXCFS)]));
+        return Ok(vec![pending("certificates", NO_PMXCFS)]);
     }
 
     let name = &node.identity.name;
@@ -31,7 +31,7 @@ pub(super) fn check_node(system: &System, node: &ProbedNode) -> Result<Outcome> 
         problem.with_command("pvecm updatecerts --force && service pveproxy restart")
     });
     let custom = check_file(root, &pmxcfs::node_custom_certificate(name))?;
-    Ok(Some(own.into_iter().chain(custom).collect()))
+    Ok(own.into_iter().chain(custom).collect())
 }
 
 #[derive(Default)]
@@ -83,18 +83,13 @@ fn expiry_problem(path: &str, start: u64, end: u64, now: u64) -> Option<Problem>
     let id = format!("certificate:{}", path.rsplit('/').next()?);
     let date = format_local_time(end);
     if now > end {
-        return Some(failed(
-            id,
-            format!("the certificate {path} has expired: it was valid until {date} UTC"),
-        ));
+        let message = format!("the certificate {path} has expired: it was valid until {date} UTC");
+        return Some(failed(id, message));
     }
+
     let is_near = end - now < WARNING_SECONDS.min(end.saturating_sub(start) / 6);
-    is_near.then(|| {
-        warning(
-            id,
-            format!("the certificate {path} expires soon: renew it before {date} UTC"),
-        )
-    })
+    let message = format!("the certificate {path} expires soon: renew it before {date} UTC");
+    is_near.then(|| warning(id, message))
 }
 
 #[cfg(test)]

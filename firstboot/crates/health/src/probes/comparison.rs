@@ -67,10 +67,8 @@ impl Check for Comparison {
             Reading::now(DoctorReading::default()).publish(root)?;
         }
         if self.is_outdated {
-            return Ok(Some(vec![pending(
-                COMPARISON_PROBE,
-                "the nodes are compared in a moment",
-            )]));
+            let message = "the nodes are compared in a moment";
+            return Ok(Some(vec![pending(COMPARISON_PROBE, message)]));
         }
         Ok(Some(self.problems.clone()))
     }

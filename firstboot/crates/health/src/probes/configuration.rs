@@ -18,43 +18,33 @@ use cias_platform::guests::{BACKUP_PROGRAM, GuestKind, commands, ha};
 use cias_platform::pmxcfs::{self, BACKUP_SCHEDULE, BACKUP_SCHEDULE_LINK};
 use cias_status_page::problem::{FindingKind, Fix, Problem};
 
-use super::{Outcome, ProbedNode};
+use super::ProbedNode;
 
-#[expect(clippy::unnecessary_wraps, reason = "the signature of every probe")]
-pub(super) fn check_cluster_conf(system: &System, _: &ProbedNode) -> Result<Outcome> {
+pub(super) fn check_cluster_conf(system: &System, _: &ProbedNode) -> Option<Problem> {
     let root = &system.root;
     let stack = cluster::of(root);
     let shared_conf = stack.shared_conf();
     let local_conf = stack.local_conf();
-    let mut findings = Vec::new();
-    if !root.exists(shared_conf) {
-        findings.push(
-            Problem::of_kind(
-                FindingKind::ClusterConf,
-                "cluster-conf",
-                format!("{shared_conf} is missing: after a boot each node would stand alone"),
-            )
-            .with_fix(Fix::ClusterConf),
-        );
+
+    let message = if !root.exists(shared_conf) {
+        format!("{shared_conf} is missing: after a boot each node would stand alone")
     } else if root.read_trimmed(shared_conf) != root.read_trimmed(local_conf) {
-        let message = format!(
+        format!(
             "{local_conf} is missing or differs from {shared_conf}: after a boot {} would not find the cluster",
             stack.daemon()
-        );
-        findings.push(
-            Problem::of_kind(FindingKind::ClusterConf, "cluster-conf", message)
-                .with_fix(Fix::ClusterConf),
-        );
-    }
-
-    Ok(Some(findings))
+        )
+    } else {
+        return None;
+    };
+    let finding = Problem::of_kind(FindingKind::ClusterConf, "cluster-conf", message);
+    Some(finding.with_fix(Fix::ClusterConf))
 }
 
 /// Compares the address ledger with the cluster's list of nodes.
-pub(super) fn check_half_joined(system: &System, node: &ProbedNode) -> Result<Outcome> {
+pub(super) fn check_half_joined(system: &System, node: &ProbedNode) -> Result<Vec<Problem>> {
     let root = &system.root;
     if !node.is_master || !root.exists(cluster::of(root).shared_conf()) {
-        return Ok(Some(Vec::new()));
+        return Ok(Vec::new());
     }
     let ledger = ledger_store::read(root)?;
     let names = conf::configured_nodes(root)?;
@@ -69,22 +59,17 @@ pub(super) fn check_half_joined(system: &System, node: &ProbedNode) -> Result<Ou
             (LedgerState::Member, false) | (LedgerState::Retired, true) => "is half removed",
             _ => continue,
         };
-        findings.push(
-            Problem::of_kind(
-                FindingKind::HalfJoined,
-                format!("half-joined:{name}"),
-                format!("{name} {message}"),
-            )
-            .with_command(format!("cias remove {name}")),
-        );
+        let id = format!("half-joined:{name}");
+        let finding = Problem::of_kind(FindingKind::HalfJoined, id, format!("{name} {message}"));
+        findings.push(finding.with_command(format!("cias remove {name}")));
     }
-    Ok(Some(findings))
+    Ok(findings)
 }
 
-pub(super) fn check_ha_is_armed(system: &System, _: &ProbedNode) -> Result<Outcome> {
+pub(super) fn check_ha_is_armed(system: &System, _: &ProbedNode) -> Result<Option<Problem>> {
     // A maintenance of the site disarms it too, and has a finding of its own.
     if site_maintenance::is_active(&system.root) {
-        return Ok(Some(Vec::new()));
+        return Ok(None);
     }
     let Some(operation) = ha_fencing::disarmed_by(&system.root) else {
         return check_ha_is_running(system);
@@ -93,29 +78,25 @@ pub(super) fn check_ha_is_armed(system: &System, _: &ProbedNode) -> Result<Outco
         "{operation} has disarmed its HA manager, which restarts no guests: let that command finish, or run it again; \
          use the remedy only if you have given it up"
     );
-    Ok(Some(vec![
-        Problem::of_kind(FindingKind::NoMaster, "ha-disarmed", message)
-            .with_command(ha_fencing::arm_advice()),
-    ]))
+    let finding = Problem::of_kind(FindingKind::NoMaster, "ha-disarmed", message);
+    Ok(Some(finding.with_command(ha_fencing::arm_advice())))
 }
 
 /// Finds a `disarm-ha` of the administrator's, which lasts until it is undone.
-pub(super) fn check_site_ha_is_armed(system: &System, _: &ProbedNode) -> Result<Outcome> {
+pub(super) fn check_site_ha_is_armed(system: &System, _: &ProbedNode) -> Result<Option<Problem>> {
     let status = HaStatus::try_read(&system.root)?.unwrap_or_default();
     let message = format!(
         "{DISARMED_CAUSE}, so no guest is restarted if its node fails: the remedy arms it, once the work is done for which it was disarmed"
     );
     let finding = Problem::of_kind(FindingKind::Service, "site-ha-disarmed", message)
         .with_command(ARM_COMMAND);
-    Ok(Some(Vec::from_iter(
-        status.is_disarmed().then_some(finding),
-    )))
+    Ok(status.is_disarmed().then_some(finding))
 }
 
 /// Finds a daemon of the HA manager that was left stopped, as by a repair that was killed.
-fn check_ha_is_running(system: &System) -> Result<Outcome> {
+fn check_ha_is_running(system: &System) -> Result<Option<Problem>> {
     if ha::ha_manager_guests(&system.root)?.is_empty() {
-        return Ok(Some(Vec::new()));
+        return Ok(None);
     }
 
     for daemon in HaDaemon::STOP_ORDER {
@@ -123,15 +104,14 @@ fn check_ha_is_running(system: &System) -> Result<Outcome> {
             let message =
                 "its HA manager is stopped, so that its guests are not restarted if it fails";
             let finding = Problem::of_kind(FindingKind::Service, "ha-stopped", message);
-            return Ok(Some(vec![finding.with_command(ha_fencing::START_ADVICE)]));
+            return Ok(Some(finding.with_command(ha_fencing::START_ADVICE)));
         }
     }
-    Ok(Some(Vec::new()))
+    Ok(None)
 }
 
 /// Finds the guests that ha-manager no longer tries to start, as when `MooseFS` was missing for long.
-#[expect(clippy::unnecessary_wraps, reason = "the signature of every probe")]
-pub(super) fn check_ha_resources(system: &System, node: &ProbedNode) -> Result<Outcome> {
+pub(super) fn check_ha_resources(system: &System, node: &ProbedNode) -> Vec<Problem> {
     let status = HaStatus::read(&system.root);
     let mut findings = Vec::new();
     for id in status.failed_resources(&node.identity.name) {
@@ -142,12 +122,10 @@ pub(super) fn check_ha_resources(system: &System, node: &ProbedNode) -> Result<O
         let remedy = format!(
             "ha-manager set {id} --state disabled && until ha-manager set {id} --state started; do sleep 5; done"
         );
-        findings.push(
-            Problem::of_kind(FindingKind::Service, format!("ha-error:{id}"), message)
-                .with_command(remedy),
-        );
+        let finding = Problem::of_kind(FindingKind::Service, format!("ha-error:{id}"), message);
+        findings.push(finding.with_command(remedy));
     }
-    Ok(Some(findings))
+    findings
 }
 
 /// Whether this cluster's CA has not signed the certificate. The consoles of guests then fail.
@@ -170,7 +148,7 @@ pub(crate) fn is_of_another_cluster(system: &System, certificate: &str) -> bool 
         && verified.is_ok_and(|output| is_foreign(output.stdout + &output.stderr))
 }
 
-pub(super) fn check_credentials(system: &System, node: &ProbedNode) -> Result<Outcome> {
+pub(super) fn check_credentials(system: &System, node: &ProbedNode) -> Result<Vec<Problem>> {
     let root = &system.root;
     let certificate = pmxcfs::node_tls_certificate(&node.identity.name);
     let mut wrong = credentials::find_missing(root)?;
@@ -192,7 +170,7 @@ pub(super) fn check_credentials(system: &System, node: &ProbedNode) -> Result<Ou
         )
         .with_fix(Fix::Credentials)
     };
-    Ok(Some(wrong.iter().map(finding).collect()))
+    Ok(wrong.iter().map(finding).collect())
 }
 
 /// The five time fields of a crontab line: the numbers that each allows, and the names.
@@ -253,21 +231,20 @@ pub(crate) fn comment_out_invalid_lines(crontab: &str) -> String {
     repaired
 }
 
-pub(super) fn check_backup_schedule(system: &System, node: &ProbedNode) -> Result<Outcome> {
+pub(super) fn check_backup_schedule(system: &System, node: &ProbedNode) -> Result<Option<Problem>> {
     if system.root.exists(BACKUP_SCHEDULE) && !system.root.exists(BACKUP_SCHEDULE_LINK) {
         let message = format!(
             "{BACKUP_SCHEDULE_LINK} is missing, by which cron finds {BACKUP_SCHEDULE}: NO BACKUP RUNS on this node"
         );
         // That fix runs `pvecm updatecerts`, which also makes the link.
-        return Ok(Some(vec![
-            Problem::of_kind(FindingKind::Cron, "cron:link", message).with_fix(Fix::Credentials),
-        ]));
+        let finding = Problem::of_kind(FindingKind::Cron, "cron:link", message);
+        return Ok(Some(finding.with_fix(Fix::Credentials)));
     }
 
     let crontab =
         cias_host::files::read_editable(&system.root.path(BACKUP_SCHEDULE))?.unwrap_or_default();
     if !node.is_master || comment_out_invalid_lines(&crontab) == crontab {
-        return Ok(Some(Vec::new()));
+        return Ok(None);
     }
 
     let fault = match crontab.lines().position(|line| !is_valid_cron_line(line)) {
@@ -276,9 +253,8 @@ pub(super) fn check_backup_schedule(system: &System, node: &ProbedNode) -> Resul
     };
     let message =
         format!("{BACKUP_SCHEDULE}: {fault}, so that cron drops the whole file: NO BACKUP RUNS");
-    Ok(Some(vec![
-        Problem::of_kind(FindingKind::Cron, "cron", message).with_fix(Fix::Cron),
-    ]))
+    let finding = Problem::of_kind(FindingKind::Cron, "cron", message);
+    Ok(Some(finding.with_fix(Fix::Cron)))
 }
 
 /// The locks that outlast their task: of a VM that hibernates, and of a container after `pct mount`.
@@ -292,7 +268,7 @@ fn may_hold_lock(argument: &str, id: u32) -> bool {
     argument.ends_with(BACKUP_PROGRAM) || (is_task && concerns_guest)
 }
 
-pub(super) fn check_stale_locks(system: &System, node: &ProbedNode) -> Result<Outcome> {
+pub(super) fn check_stale_locks(system: &System, node: &ProbedNode) -> Result<Vec<Problem>> {
     let mut findings = Vec::new();
     // OpenVZ has no locks.
     for kind in [GuestKind::Vm, GuestKind::Lxc] {
@@ -300,7 +276,7 @@ pub(super) fn check_stale_locks(system: &System, node: &ProbedNode) -> Result<Ou
             findings.extend(find_stale_lock(&system.root, node, kind, id)?);
         }
     }
-    Ok(Some(findings))
+    Ok(findings)
 }
 
 fn find_stale_lock(
@@ -319,13 +295,10 @@ fn find_stale_lock(
         return Ok(None);
     }
 
-    let finding = Problem::of_kind(
-        FindingKind::Lock,
-        format!("lock:{id}"),
-        format!(
-            "guest {id} is locked by a {lock} that no longer runs: it neither starts nor is backed up"
-        ),
+    let message = format!(
+        "guest {id} is locked by a {lock} that no longer runs: it neither starts nor is backed up"
     );
+    let finding = Problem::of_kind(FindingKind::Lock, format!("lock:{id}"), message);
     // A snapshot or a migration may be half done, which the administrator should look at.
     Ok(Some(if lock == "backup" {
         finding.with_fix(Fix::Unlock(id))
@@ -348,11 +321,11 @@ mod tests {
             let tree = Tree::from_text(&format!("/etc/pve/ha/manager_status = {status}\n"));
             check_site_ha_is_armed(&Pve9Fake::default().on(tree.root()), &example_node())
         };
-        assert_eq!(check(r#"{"timestamp": 1}"#).unwrap(), Some(Vec::new()));
+        assert_eq!(check(r#"{"timestamp": 1}"#).unwrap(), None);
 
         let disarmed = r#"{"disarm": {"mode": "freeze", "state": "disarmed"}}"#;
         assert_eq!(summary(check(disarmed)), "warning site-ha-disarmed");
-        let command = check(disarmed).unwrap().unwrap().remove(0).command;
+        let command = check(disarmed).unwrap().unwrap().command;
         assert_eq!(command.unwrap(), "ha-manager crm-command arm-ha");
     }
 

@@ -47,19 +47,26 @@ pub(super) fn findings(
     };
     let guests = file_users::readable_guests(root, timeout / 4);
 
+    let state = match excuse {
+        Some(_) => PromiseState::Warning,
+        None => PromiseState::Failed,
+    };
+    let finding = |id: &str, message: String| {
+        Problem::of_kind(FindingKind::Chunks, id, message).with_state(state)
+    };
+
     let mut findings = Vec::new();
     for (file, count) in &files {
         let label = file_users::file_label(file, &guests);
         let id = format!("{MISSING_CHUNKS_PROBLEM}:{}", text::line(file));
         findings.push(if let Some(excuse) = excuse {
             let message = format!("{label} waits for {count} of its chunks: {excuse}");
-            Problem::of_kind(FindingKind::Chunks, id, message)
+            finding(&id, message)
         } else {
             let message = format!(
                 "{label} is damaged: there is no valid copy of {count} of its chunks, and whatever uses those hangs"
             );
-            Problem::of_kind(FindingKind::Chunks, id, message)
-                .with_command(format!("cias repair {}", quote::argument(file)))
+            finding(&id, message).with_command(format!("cias repair {}", quote::argument(file)))
         });
     }
 
@@ -70,22 +77,9 @@ pub(super) fn findings(
             count_of(unnamed, "chunk"),
             excuse.unwrap_or("`cias repair --dry-run` searches without a limit")
         );
-        findings.push(Problem::of_kind(
-            FindingKind::Chunks,
-            MISSING_CHUNKS_PROBLEM,
-            message,
-        ));
+        findings.push(finding(MISSING_CHUNKS_PROBLEM, message));
     }
-
-    let state = if excuse.is_some() {
-        PromiseState::Warning
-    } else {
-        PromiseState::Failed
-    };
     findings
-        .into_iter()
-        .map(|it| it.with_state(state))
-        .collect()
 }
 
 /// The files that are found in time, each with its number of missing chunks. The search has a

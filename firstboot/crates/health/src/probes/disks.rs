@@ -10,7 +10,10 @@ use cias_status_page::problem::{FindingKind, Problem};
 use cias_storage::disks;
 use cias_storage::moosefs::disk_faults::{self, DiskFault};
 
-use super::{Outcome, ProbedNode, failed, pending};
+use super::{ProbedNode, failed, pending};
+
+/// The file systems that Proxmox VE puts on the system disk.
+pub(crate) const SYSTEM_MOUNT_POINTS: [&str; 2] = ["/", "/var/lib/vz"];
 
 /// The probes that can see a disk fail share this id, so that the failure is one problem.
 fn failure_id(mount_point: &str) -> String {
@@ -18,7 +21,7 @@ fn failure_id(mount_point: &str) -> String {
 }
 
 /// Touches no disk, so it answers while one hangs.
-pub(super) fn ask_chunkserver(system: &System, node: &ProbedNode) -> Result<Outcome> {
+pub(super) fn ask_chunkserver(system: &System, node: &ProbedNode) -> Result<Vec<Problem>> {
     let root = &system.root;
     let problem = |fault: &DiskFault| {
         let id = if fault.hangs {
@@ -29,10 +32,10 @@ pub(super) fn ask_chunkserver(system: &System, node: &ProbedNode) -> Result<Outc
         failed(id, fault.describe()).with_command(fault.remedy(root))
     };
     let faults = disk_faults::query(root, node.identity.address)?;
-    Ok(Some(faults.iter().map(problem).collect()))
+    Ok(faults.iter().map(problem).collect())
 }
 
-pub(super) fn check_file_systems(system: &System, _: &ProbedNode) -> Result<Outcome> {
+pub(super) fn check_file_systems(system: &System, _: &ProbedNode) -> Result<Vec<Problem>> {
     let root = &system.root;
     let mounts = mounts::all(root);
     let mut problems = Vec::new();
@@ -44,7 +47,7 @@ pub(super) fn check_file_systems(system: &System, _: &ProbedNode) -> Result<Outc
     }
 
     for point in &disks::data_mount_points(root)? {
-        let Some(mount) = mounts.iter().rfind(|mount| mount.point == *point) else {
+        let Some(mount) = mount_at(&mounts, point) else {
             continue;
         };
         if disks::errors::has_errors(root, &mount.source, mount)
@@ -58,23 +61,22 @@ pub(super) fn check_file_systems(system: &System, _: &ProbedNode) -> Result<Outc
             );
         }
     }
-    Ok(Some(problems))
+    Ok(problems)
 }
 
 /// The file systems of the system disk that the kernel has made read-only.
 fn read_only_system_mounts(mounts: &[Mount]) -> impl Iterator<Item = &'static str> {
-    let is_read_only = |point: &&str| {
-        mounts
-            .iter()
-            .rfind(|mount| mount.point == *point)
-            .is_some_and(|mount| mount.is_read_only)
-    };
-    ["/", "/var/lib/vz"].into_iter().filter(is_read_only)
+    let is_read_only = |point: &&str| mount_at(mounts, point).is_some_and(|it| it.is_read_only);
+    SYSTEM_MOUNT_POINTS.into_iter().filter(is_read_only)
+}
+
+/// Of two mounts at the same `point`, the later one hides the other.
+pub(crate) fn mount_at<'m>(mounts: &'m [Mount], point: &str) -> Option<&'m Mount> {
+    mounts.iter().rfind(|mount| mount.point == point)
 }
 
 /// The ext3 driver of kernel 2.6.32 can lose what was synced. A site that names ext3 accepts that.
-#[expect(clippy::unnecessary_wraps, reason = "the signature of every probe")]
-pub(super) fn check_system_ext3(system: &System, node: &ProbedNode) -> Result<Outcome> {
+pub(super) fn check_system_ext3(system: &System, node: &ProbedNode) -> Option<Problem> {
     let root = &system.root;
     let is_guests_ext3 = |mount: &Mount| mount.point == "/var/lib/vz" && mount.fs_type == "ext3";
     let is_exposed = capabilities::of(root).has_separate_ext3_driver
@@ -85,27 +87,25 @@ pub(super) fn check_system_ext3(system: &System, node: &ProbedNode) -> Result<Ou
         have synced: run `cias leave` and install it again, or set install.filesystem = \"ext3\" to \
         accept that";
     let problem = Problem::of_kind(FindingKind::Disk, "system-ext3", message);
-    Ok(Some(Vec::from_iter(is_exposed.then_some(problem))))
+    is_exposed.then_some(problem)
 }
 
-pub(super) fn check_mounted(system: &System, node: &ProbedNode) -> Result<Outcome> {
+pub(super) fn check_mounted(system: &System, node: &ProbedNode) -> Result<Vec<Problem>> {
     let mounts = mounts::all(&system.root);
     let mut points = disks::data_mount_points(&system.root)?;
     points.retain(|point| mounts.iter().all(|mount| mount.point != *point));
 
     let problem = |point: &String| {
         if node.is_setting_up {
-            return pending(
-                failure_id(point),
-                format!("the data disk {point} is not mounted yet"),
-            );
+            let message = format!("the data disk {point} is not mounted yet");
+            return pending(failure_id(point), message);
         }
         let message = format!(
             "the data disk {point} is not mounted: if you have replaced it, run `cias disk remove {point}`"
         );
         failed(failure_id(point), message).with_command("cias run")
     };
-    Ok(Some(points.iter().map(problem).collect()))
+    Ok(points.iter().map(problem).collect())
 }
 
 /// The names of the disks in this server, without removable ones.

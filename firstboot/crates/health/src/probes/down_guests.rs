@@ -12,13 +12,14 @@ use cias_platform::cluster::members::Members;
 use cias_platform::fencing::ha_status::HaStatus;
 use cias_platform::guests::config::{self, GuestConfig};
 use cias_platform::guests::{GuestKind, ha, local, power_tasks};
+use cias_status_page::problem::Problem;
 
-use super::{Outcome, ProbedNode, failed, pending};
+use super::{ProbedNode, failed, pending};
 
 const HA_STATUS_COMMAND: &str = "ha-manager status";
 
 /// Finds the guests that are still on a node which is gone, even one in maintenance.
-pub(super) fn check_lost_nodes(system: &System, node: &ProbedNode) -> Result<Outcome> {
+pub(super) fn check_lost_nodes(system: &System, node: &ProbedNode) -> Result<Vec<Problem>> {
     let root = &system.root;
     let members = Members::read(root)?.context("pmxcfs has stopped")?;
     let view = ElectorView::read_fresh(root);
@@ -27,7 +28,7 @@ pub(super) fn check_lost_nodes(system: &System, node: &ProbedNode) -> Result<Out
         name != node.identity.name && !members.is_online(name) && !is_heard
     };
     if !peers::all(root)?.iter().any(|it| is_lost(&it.name)) {
-        return Ok(Some(Vec::new()));
+        return Ok(Vec::new());
     }
 
     let managed = ha::ha_manager_guests(root)?;
@@ -51,12 +52,12 @@ pub(super) fn check_lost_nodes(system: &System, node: &ProbedNode) -> Result<Out
         let command = format!("cias dead {lost} --dry-run");
         problems.push(failed(format!("down:{id}"), message).with_command(command));
     }
-    Ok(Some(problems))
+    Ok(problems)
 }
 
 /// Finds the guests that ha-manager does not get to run on this node, as after it has brought them
 /// here. The probe `crashed-guests` has those outside HA.
-pub(super) fn check_own(system: &System, node: &ProbedNode) -> Result<Outcome> {
+pub(super) fn check_own(system: &System, node: &ProbedNode) -> Result<Vec<Problem>> {
     let root = &system.root;
     let me = &node.identity.name;
     let resources = ha::resources(root)?;
@@ -85,7 +86,7 @@ pub(super) fn check_own(system: &System, node: &ProbedNode) -> Result<Outcome> {
             problems.push(problem(format!("down:{id}"), message).with_command(HA_STATUS_COMMAND));
         }
     }
-    Ok(Some(problems))
+    Ok(problems)
 }
 
 fn name_of(root: &Sysroot, node: &str, kind: GuestKind, id: u32) -> Result<String> {
@@ -118,7 +119,7 @@ mod tests {
 
         assert_eq!(summary(check()), "failed down:110");
         assert_eq!(
-            check().unwrap().unwrap()[0].message,
+            check().unwrap()[0].message,
             "guest 110 (web) does not start on a: hookscript error for 110 on pre-start: \
              script 'local:snippets/a' does not exist"
         );

@@ -17,7 +17,7 @@ use cias_state::journal;
 use cias_status_page::problem::{FindingKind, Fix, Problem};
 use cias_storage::moosefs::{detect, direct_io};
 
-use super::{Outcome, ProbedNode};
+use super::ProbedNode;
 
 /// qemu-server locks `lock-ID.conf` in this directory while it changes a VM's configuration.
 const LOCK_DIRECTORY: &str = "/var/lock/qemu-server";
@@ -46,11 +46,7 @@ fn repair(configuration: &str, moosefs_storages: &BTreeSet<String>) -> RepairedC
 
     for line in configuration.split_inclusive('\n') {
         is_in_snapshot |= line.starts_with('[');
-        let setting = if is_in_snapshot {
-            None
-        } else {
-            line.split_once(':')
-        };
+        let setting = line.split_once(':').filter(|_| !is_in_snapshot);
 
         match setting.map(|(key, value)| (key, value.trim())) {
             Some((key, drive)) if is_drive(key) && uses_direct_io(drive, moosefs_storages) => {
@@ -106,30 +102,24 @@ fn uses_direct_io(drive: &str, moosefs_storages: &BTreeSet<String>) -> bool {
 /// The ids of the storages whose directory is on `MooseFS`.
 fn moosefs_storages(root: &Sysroot) -> BTreeSet<String> {
     let mut all = storage::parse_storage_cfg(&root.read_trimmed(STORAGE_CFG).unwrap_or_default());
-    all.retain(|_, storage| {
-        storage
-            .properties
-            .get("path")
-            .is_some_and(|path| Path::new(path).starts_with(MOOSEFS_MOUNT_POINT))
-    });
+    let is_on_moosefs = |path: &String| Path::new(path).starts_with(MOOSEFS_MOUNT_POINT);
+    all.retain(|_, storage| storage.properties.get("path").is_some_and(is_on_moosefs));
     all.into_keys().collect()
 }
 
 /// A finding for each VM of this node that cannot start because of its cache mode.
-pub(super) fn check_drive_cache(system: &System, node: &ProbedNode) -> Result<Outcome> {
+pub(super) fn check_drive_cache(system: &System, node: &ProbedNode) -> Result<Vec<Problem>> {
     let root = &system.root;
     let name = &node.identity.name;
     if detect::installed_dialect(root)?.is_none() || direct_io::is_supported(root)? {
-        return Ok(Some(Vec::new()));
+        return Ok(Vec::new());
     }
 
     let storages = moosefs_storages(root);
     let mut findings = Vec::new();
     for id in config::vms_of_node(root, name)? {
-        let RepairedConfig { drives, lock, .. } = repair(
-            &root.read_text(&config::vm_config_file(name, id))?,
-            &storages,
-        );
+        let configuration = root.read_text(&config::vm_config_file(name, id))?;
+        let RepairedConfig { drives, lock, .. } = repair(&configuration, &storages);
         if drives.is_empty() {
             continue;
         }
@@ -138,19 +128,16 @@ pub(super) fn check_drive_cache(system: &System, node: &ProbedNode) -> Result<Ou
             "VM {id} cannot start: the cache mode of {} needs O_DIRECT, which this node's MooseFS mount refuses",
             drives.join(", ")
         );
+        let finding =
+            |text| Problem::of_kind(FindingKind::Mount, format!("drive-cache:{id}"), text);
         findings.push(match lock {
-            None => Problem::of_kind(FindingKind::Mount, format!("drive-cache:{id}"), message)
-                .with_fix(Fix::WriteThrough(id)),
-            Some(holder) => Problem::of_kind(
-                FindingKind::Mount,
-                format!("drive-cache:{id}"),
-                format!(
-                    "{message}; `cias doctor --fix` repairs that once its {holder} lock is gone"
-                ),
-            ),
+            None => finding(message).with_fix(Fix::WriteThrough(id)),
+            Some(holder) => finding(format!(
+                "{message}; `cias doctor --fix` repairs that once its {holder} lock is gone"
+            )),
         });
     }
-    Ok(Some(findings))
+    Ok(findings)
 }
 
 /// Repairs the configuration of this node's VM `id`, under the lock that `qm set` takes. Unlike

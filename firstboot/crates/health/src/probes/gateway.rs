@@ -58,13 +58,11 @@ impl GatewayService {
             .collect();
         if errors.is_empty() {
             self.answered_after = answers.running_for;
-            let problem = |reason| {
-                warning(
-                    "gateway-login",
-                    format!("the Master cannot manage the gateway VM: {reason}"),
-                )
+            let Err(reason) = answers.login else {
+                return Vec::new();
             };
-            return Vec::from_iter(answers.login.err().map(problem));
+            let message = format!("the Master cannot manage the gateway VM: {reason}");
+            return vec![warning("gateway-login", message)];
         }
 
         // A VM that has run for less time than before was started again.
@@ -74,9 +72,7 @@ impl GatewayService {
         if is_young && self.answered_after.is_none() {
             return vec![pending(GATEWAY_PROBLEM, "the gateway VM is booting")];
         }
-        vec![failed(
-            GATEWAY_PROBLEM,
-            format!("the gateway VM does not serve: {}", errors.join("; ")),
-        )]
+        let message = format!("the gateway VM does not serve: {}", errors.join("; "));
+        vec![failed(GATEWAY_PROBLEM, message)]
     }
 }

@@ -16,7 +16,7 @@ use cias_platform::storage::{self, Storage};
 use cias_platform::storage_status::{self, StatusTable};
 use cias_site::ceph::FILE_SYSTEM;
 use cias_site::zfs_pool::ZFS_POOL;
-use cias_status_page::problem::CEPH_SETUP_PROBLEM;
+use cias_status_page::problem::{CEPH_SETUP_PROBLEM, storage_problem_id};
 use cias_status_page::promises::{Problem, PromiseState};
 use cias_storage::ceph::health::ACCESS_PROBE;
 use cias_storage::moosefs::daemon::services_were_stopped;
@@ -74,7 +74,7 @@ pub(super) fn check_active(system: &System, node: &ProbedNode) -> Result<Outcome
         if reported.contains_key(name) || !(is_own_pool || is_watched(root, me, name, storage)?) {
             continue;
         }
-        let id = cias_status_page::problem::storage_problem_id(name);
+        let id = storage_problem_id(name);
         // `pvesm` would hang in a shared storage that is out of order, which has its own finding.
         let cause = outage.or(setup.filter(|_| is_own_ceph_storage(storage)));
         if cause.is_some() || node.is_setting_up || services_were_stopped(root) {
@@ -146,12 +146,10 @@ fn read_storages_in_use(root: &Sysroot) -> Result<BTreeSet<(String, String)>> {
     let mut in_use = BTreeSet::new();
     for (id, guest) in GuestList::read(root)?.ids {
         let config = GuestConfig::read(root, &guest.kind().config_file(&guest.node, id))?;
-        for volume in config
-            .volumes
-            .into_iter()
-            .filter(|it| it.role != VolumeRole::Unused)
-        {
-            in_use.extend(volume.storage.map(|name| (name, guest.node.clone())));
+        for volume in config.volumes {
+            if volume.role != VolumeRole::Unused {
+                in_use.extend(volume.storage.map(|name| (name, guest.node.clone())));
+            }
         }
     }
     Ok(in_use)
@@ -187,11 +185,8 @@ fn check_space(root: &Sysroot, me: &str, wants_common: bool) -> Result<Outcome> 
         let problem = match usage.or_else(|| table.as_ref()?.usage(name)) {
             Some(usage) => space::storage_shortage(usage).map(|(state, shortage)| {
                 let effect = "when it is full, guests with disks on it stop";
-                Problem::new(
-                    state,
-                    id,
-                    format!("the storage {name} {shortage}: {effect}"),
-                )
+                let message = format!("the storage {name} {shortage}: {effect}");
+                Problem::new(state, id, message)
             }),
             None => {
                 Some(pending(id, format!("the space of {name} is not known")).with_cause("storage"))

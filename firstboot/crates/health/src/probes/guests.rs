@@ -1,12 +1,13 @@
-//! Guests that cannot write although their node can. Only `/proc` and `/sys` are read.
+//! Guests that cannot write although their node can. No storage is touched.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Result;
-use cias_cluster::voting::view::ElectorView;
+use cias_cluster::voting::view::{ElectorView, FailoverReport};
 use cias_guests::local::processes;
 use cias_host::system::{Sysroot, System};
 use cias_host::{mounts, proc_link};
+use cias_status_page::problem::{FindingKind, Problem};
 use nix::unistd::Pid;
 
 use super::{Check, Outcome, ProbedNode, failed, pending};
@@ -81,12 +82,11 @@ fn thread_waits(root: &Sysroot, process: Pid) -> ThreadWaits {
 }
 
 /// Finds guests that still have their disks on a mount that was replaced.
-#[expect(clippy::unnecessary_wraps, reason = "the signature of every probe")]
-pub(super) fn check_lost_mounts(system: &System, _: &ProbedNode) -> Result<Outcome> {
+pub(super) fn check_lost_mounts(system: &System, _: &ProbedNode) -> Outcome {
     let root = &system.root;
     let paths = files_of_guests(root);
     if paths.is_empty() {
-        return Ok(None);
+        return None;
     }
 
     let guests: BTreeSet<u32> = paths
@@ -99,7 +99,7 @@ pub(super) fn check_lost_mounts(system: &System, _: &ProbedNode) -> Result<Outco
         );
         failed(format!("restart:{id}"), message)
     };
-    Ok(Some(guests.into_iter().map(problem).collect()))
+    Some(guests.into_iter().map(problem).collect())
 }
 
 /// The open files of VMs, the images of LXC containers, and the directories of OpenVZ containers.
@@ -130,6 +130,26 @@ fn guest_of_lost_file(root: &Sysroot, path: &str) -> Option<u32> {
         .find(|pair| ["images", "private"].contains(&pair[0]))?;
     let is_attached = root.exists(&format!("/{}", names[0]));
     owner[1].parse().ok().filter(|_| !is_attached)
+}
+
+/// Names the guests that fencing has frozen on this node, and why.
+pub(super) fn check_frozen(system: &System, _: &ProbedNode) -> Option<Problem> {
+    let view = ElectorView::read_last(&system.root)?;
+    let ids: Vec<String> = view.fencing.frozen.iter().map(u32::to_string).collect();
+    let subject = match &ids[..] {
+        [] => return None,
+        [id] => format!("guest {id} is"),
+        _ => format!("guests {} are", ids.join(", ")),
+    };
+    let reason = if view.is_fresh() {
+        FailoverReport::read_last(&system.root)
+            .stays_frozen
+            .unwrap_or_else(|| "the Master is being asked".to_owned())
+    } else {
+        "its election daemon has stopped".to_owned()
+    };
+    let message = format!("{subject} FROZEN: {reason}");
+    Some(Problem::of_kind(FindingKind::Frozen, "frozen", message))
 }
 
 #[cfg(test)]

@@ -11,21 +11,18 @@ use cias_site::NodeIdentity;
 use cias_state::waits::WaitRecord;
 use cias_status_page::problem::{FindingKind, Problem};
 
-use super::{Outcome, ProbedNode};
+use super::ProbedNode;
 
-#[expect(clippy::unnecessary_wraps, reason = "the signature of every probe")]
-pub(super) fn check_setup(system: &System, _: &ProbedNode) -> Result<Outcome> {
-    let finding = |sentence| Problem {
+pub(super) fn check_setup(system: &System, _: &ProbedNode) -> Option<Problem> {
+    let sentence = WaitRecord::read(&system.root).overdue?;
+    Some(Problem {
         is_mailed: true,
         ..Problem::of_kind(FindingKind::Slow, "setup", sentence)
-    };
-    Ok(Some(Vec::from_iter(
-        WaitRecord::read(&system.root).overdue.map(finding),
-    )))
+    })
 }
 
 /// Sends an ARP request for each of this node's addresses: whoever answers uses it, too.
-pub(super) fn check_address_conflicts(_: &System, _: &ProbedNode) -> Result<Outcome> {
+pub(super) fn check_address_conflicts(_: &System, _: &ProbedNode) -> Result<Vec<Problem>> {
     let own: Vec<_> = interfaces::local_addresses()
         .into_iter()
         .filter(|own| own.interface.starts_with(BRIDGE) || own.interface == HIDDEN_VIP_INTERFACE)
@@ -43,16 +40,13 @@ pub(super) fn check_address_conflicts(_: &System, _: &ProbedNode) -> Result<Outc
         let message = format!(
             "the machine with the MAC address {holder} answers for its address {address}, and gets some of its packets: give that machine another address, or unplug it"
         );
-        findings.push(Problem::of_kind(
-            FindingKind::Stranger,
-            format!("stranger:{address}"),
-            message,
-        ));
+        let id = format!("stranger:{address}");
+        findings.push(Problem::of_kind(FindingKind::Stranger, id, message));
     }
-    Ok(Some(findings))
+    Ok(findings)
 }
 
-pub(super) fn check_host_name(system: &System, node: &ProbedNode) -> Result<Outcome> {
+pub(super) fn check_host_name(system: &System, node: &ProbedNode) -> Result<Option<Problem>> {
     let root = &system.root;
     let NodeIdentity { name, address, .. } = &node.identity;
     let names = [
@@ -64,35 +58,27 @@ pub(super) fn check_host_name(system: &System, node: &ProbedNode) -> Result<Outc
             .iter()
             .all(|host_name| host_name.trim().split('.').next() == Some(name));
     if is_correct {
-        return Ok(Some(Vec::new()));
+        return Ok(None);
     }
 
     let message = format!(
         "its host name is not {name}, or /etc/hosts does not lead from that to {address}: pmxcfs will not start; the remedy also writes the network's files again"
     );
-    Ok(Some(vec![
-        Problem::of_kind(FindingKind::HostName, "host-name", message)
-            .with_command("cias run --stage identity --again"),
-    ]))
+    let finding = Problem::of_kind(FindingKind::HostName, "host-name", message)
+        .with_command("cias run --stage identity --again");
+    Ok(Some(finding))
 }
 
-#[expect(clippy::unnecessary_wraps, reason = "the signature of every probe")]
-pub(super) fn check_multicast(system: &System, node: &ProbedNode) -> Result<Outcome> {
-    let Some(group) = cluster::of(&system.root).multicast_group(&node.site.site.cluster_name)
-    else {
-        return Ok(Some(Vec::new()));
-    };
+pub(super) fn check_multicast(system: &System, node: &ProbedNode) -> Option<Problem> {
+    let root = &system.root;
+    let site = &node.site;
+    let group = cluster::of(root).multicast_group(&site.site.cluster_name)?;
+
     // The probe's port is taken while this node enrols another one, or runs a doctor itself.
-    let Ok(outcome) = probe::probe_within(
-        &node.site.secrets.key,
-        group,
-        node.identity.address,
-        node.pace.response_timeout(),
-    ) else {
-        return Ok(Some(Vec::new()));
-    };
-    if outcome.passes() {
-        return Ok(Some(Vec::new()));
+    let timeout = node.pace.response_timeout();
+    let outcome = probe::probe_within(&site.secrets.key, group, node.identity.address, timeout);
+    if outcome.ok()?.passes() {
+        return None;
     }
 
     let message = format!(
@@ -101,15 +87,9 @@ pub(super) fn check_multicast(system: &System, node: &ProbedNode) -> Result<Outc
     let mut finding = Problem::of_kind(FindingKind::Multicast, "multicast", message);
     // A bridge that snoops also forgets the group if the network has no IGMP querier.
     let snooping = format!("/sys/class/net/{BRIDGE}/bridge/multicast_snooping");
-    if system
-        .root
-        .read_trimmed(&snooping)
-        .is_some_and(|value| value == "1")
-    {
-        finding
-            .message
-            .push_str("; the remedy switches off that of its own bridge, until its next boot");
+    if root.read_trimmed(&snooping).as_deref() == Some("1") {
+        finding.message += "; the remedy switches off that of its own bridge, until its next boot";
         finding = finding.with_command(format!("echo 0 >{snooping}"));
     }
-    Ok(Some(vec![finding]))
+    Some(finding)
 }

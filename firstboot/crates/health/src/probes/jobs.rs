@@ -4,8 +4,9 @@ use anyhow::Result;
 use cias_host::clock;
 use cias_host::system::System;
 use cias_state::jobs::{FAILED_JOBS_DIR, JobFailure};
+use cias_status_page::problem::Problem;
 
-use super::{Outcome, ProbedNode, warning};
+use super::{ProbedNode, warning};
 
 pub(super) const JOB_PROBLEM: &str = "job";
 
@@ -13,7 +14,7 @@ pub(super) const JOB_PROBLEM: &str = "job";
 /// then a failure is not even pending, which would hold up an update.
 const GRACE_SECONDS: u64 = 12 * 60;
 
-pub(super) fn check(system: &System, _: &ProbedNode) -> Result<Outcome> {
+pub(super) fn check(system: &System, _: &ProbedNode) -> Result<Vec<Problem>> {
     let root = &system.root;
     let mut problems = Vec::new();
     for job in root.try_list_dir(FAILED_JOBS_DIR)? {
@@ -28,7 +29,7 @@ pub(super) fn check(system: &System, _: &ProbedNode) -> Result<Outcome> {
             problems.push(problem.with_command(format!("cias {job}")));
         }
     }
-    Ok(Some(problems))
+    Ok(problems)
 }
 
 #[cfg(test)]

@@ -13,15 +13,18 @@ use cias_master::keepalived::hidden_vip;
 use cias_platform::network::migration::{self, DATACENTER_CFG};
 use cias_status_page::problem::{FindingKind, Problem};
 
-use super::{Outcome, ProbedNode};
+use super::ProbedNode;
 
 /// Every switch passes packets of this size.
 const ETHERNET_MTU: u16 = 1500;
 
+fn network_problem(id: impl Into<String>, message: String) -> Problem {
+    Problem::of_kind(FindingKind::Network, id, message)
+}
+
 /// Finds the VLANs of `network.guest_vlans` that have no bridge on this node, and a missing
 /// VLAN-aware bridge.
-#[expect(clippy::unnecessary_wraps, reason = "the signature of every probe")]
-pub(super) fn check_guest_vlans(system: &System, node: &ProbedNode) -> Result<Outcome> {
+pub(super) fn check_guest_vlans(system: &System, node: &ProbedNode) -> Vec<Problem> {
     let mut findings = Vec::new();
     for &vlan in &node.site.network.guest_vlans {
         let bridge = interfaces::guest_bridge(vlan);
@@ -35,8 +38,7 @@ pub(super) fn check_guest_vlans(system: &System, node: &ProbedNode) -> Result<Ou
             "it has no bridge {bridge} on {uplink}, so guests of VLAN {vlan} cannot run there; the remedy also writes the network's files again"
         );
         let remedy = format!("cias run --stage identity --again && ifup {bridge}");
-        let finding = Problem::of_kind(FindingKind::Network, format!("vlan:{vlan}"), message);
-        findings.push(finding.with_command(remedy));
+        findings.push(network_problem(format!("vlan:{vlan}"), message).with_command(remedy));
     }
 
     let bridge = interfaces::vlan_aware_bridge(node.site.network.vlan);
@@ -47,44 +49,32 @@ pub(super) fn check_guest_vlans(system: &System, node: &ProbedNode) -> Result<Ou
         let message = format!(
             "it has no VLAN-aware bridge {bridge}, which network.vlan_aware asks for: run `cias run --stage identity --again` and reboot"
         );
-        findings.push(Problem::of_kind(
-            FindingKind::Network,
-            "vlan:aware",
-            message,
-        ));
+        findings.push(network_problem("vlan:aware", message));
     }
-    Ok(Some(findings))
+    findings
 }
 
 /// Finds a bond without the site's MTU, and a switch that drops jumbo frames.
-pub(super) fn check_mtu(system: &System, node: &ProbedNode) -> Result<Outcome> {
+pub(super) fn check_mtu(system: &System, node: &ProbedNode) -> Result<Option<Problem>> {
     let Some(wanted) = node.site.network.mtu else {
-        return Ok(Some(Vec::new()));
+        return Ok(None);
     };
     if let Some(mismatch) = bond::describe_mtu_mismatch(&system.root, wanted) {
-        return Ok(Some(vec![Problem::of_kind(
-            FindingKind::Network,
-            "mtu",
-            mismatch,
-        )]));
+        return Ok(Some(network_problem("mtu", mismatch)));
     }
     if node.is_master || wanted == ETHERNET_MTU {
-        return Ok(Some(Vec::new()));
+        return Ok(None);
     }
 
     // A Master that answers no ping at all is another check's finding.
     if master_answers(system, node, wanted)? || !master_answers(system, node, ETHERNET_MTU)? {
-        return Ok(Some(Vec::new()));
+        return Ok(None);
     }
     let message = format!(
         "the Master answers its packets of {ETHERNET_MTU} bytes, but not those of {wanted}: either the Master does not have network.mtu yet, \
          or a switch drops jumbo frames, which makes MooseFS and migrations hang"
     );
-    Ok(Some(vec![Problem::of_kind(
-        FindingKind::Network,
-        "mtu",
-        message,
-    )]))
+    Ok(Some(network_problem("mtu", message)))
 }
 
 /// Whether the VIP answers a ping of `packet_bytes`. Two pings fit into the time of one check.
@@ -98,9 +88,12 @@ fn master_answers(system: &System, node: &ProbedNode, packet_bytes: u16) -> Resu
 }
 
 /// Finds a second address in the migration network. Reads `/etc/pve`.
-pub(super) fn check_migration_network(system: &System, node: &ProbedNode) -> Result<Outcome> {
+pub(super) fn check_migration_network(
+    system: &System,
+    node: &ProbedNode,
+) -> Result<Option<Problem>> {
     let Some(network) = migration::configured(&system.root)? else {
-        return Ok(Some(Vec::new()));
+        return Ok(None);
     };
     let addresses: BTreeSet<_> = own_addresses(system.runner)?
         .iter()
@@ -108,7 +101,7 @@ pub(super) fn check_migration_network(system: &System, node: &ProbedNode) -> Res
         .filter(|address| network.contains(*address))
         .collect();
     if addresses.len() < 2 {
-        return Ok(Some(Vec::new()));
+        return Ok(None);
     }
 
     let advice = if !addresses.contains(&node.site.network.vip) {
@@ -124,11 +117,7 @@ pub(super) fn check_migration_network(system: &System, node: &ProbedNode) -> Res
          the setting `migration` in {DATACENTER_CFG}",
         addresses.join(" and ")
     );
-    Ok(Some(vec![Problem::of_kind(
-        FindingKind::Network,
-        "migration-network",
-        message,
-    )]))
+    Ok(Some(network_problem("migration-network", message)))
 }
 
 #[cfg(test)]
@@ -163,9 +152,8 @@ mod tests {
         ] {
             let tree = Tree::from_text(&format!("/sys/class/net/bond0/mtu = {bond_mtu}\n"));
             let fake = Fake::default().fails(lost_pings, 1, "");
-            let findings = check_mtu(&fake.on(tree.root()), &node_with(keys))
-                .unwrap()
-                .unwrap();
+            let findings =
+                Vec::from_iter(check_mtu(&fake.on(tree.root()), &node_with(keys)).unwrap());
 
             assert_eq!(
                 findings.len(),
@@ -187,9 +175,7 @@ mod tests {
         let findings_with = |second: &str| {
             let listing = format!("inet 10.254.0.1/8 vmbr0\ninet {second}/32 vmbr0\n");
             let fake = Fake::default().prints("ip addr show up", &listing);
-            check_migration_network(&fake.on(tree.root()), &node_with(""))
-                .unwrap()
-                .unwrap()
+            Vec::from_iter(check_migration_network(&fake.on(tree.root()), &node_with("")).unwrap())
         };
 
         assert_eq!(findings_with("192.168.56.101"), []);
@@ -212,9 +198,7 @@ mod tests {
                 "/sys/class/net/vmbr0/bridge/vlan_filtering = {filtering}\n"
             ));
             let node = node_with("vlan_aware = true");
-            let findings = check_guest_vlans(&Fake::default().on(tree.root()), &node)
-                .unwrap()
-                .unwrap();
+            let findings = check_guest_vlans(&Fake::default().on(tree.root()), &node);
             assert_eq!(findings.len(), wanted, "{findings:?}");
         }
     }
@@ -223,9 +207,7 @@ mod tests {
     fn a_guests_vlan_without_its_bridge_is_a_finding() {
         let tree = Tree::from_text("/sys/class/net/vmbr30/brif/bond0.30/\n");
         let node = node_with("vlan = 20\nguest_vlans = [30, 40]");
-        let findings = check_guest_vlans(&Fake::default().on(tree.root()), &node)
-            .unwrap()
-            .unwrap();
+        let findings = check_guest_vlans(&Fake::default().on(tree.root()), &node);
 
         assert_eq!(findings.len(), 1, "{findings:?}");
         assert!(findings[0].message.contains("vmbr40 on bond0.40"));

@@ -57,10 +57,8 @@ impl Check for WithGrace {
         let view = ElectorView::read_fresh(root);
         let members = peers::all(root)?;
         let mut unheard = Unheard::default();
-        for peer in members
-            .iter()
-            .filter(|it| !it.in_maintenance && it.name != node.identity.name)
-        {
+        let is_expected = |it: &&ClusterPeer| !it.in_maintenance && it.name != node.identity.name;
+        for peer in members.iter().filter(is_expected) {
             let name = peer.name.clone();
             match &view {
                 Some(view) if view.is_reachable(&name) => {}
@@ -106,11 +104,8 @@ pub(crate) fn unreachable(name: &str, guests: &[String]) -> Problem {
     let mut sentences = guests.to_vec();
     sentences.insert(guests.len().min(1), remedy);
     let message = format!("{name} is unreachable: {}", sentences.join("; "));
-    Problem::of_kind(
-        FindingKind::Silent,
-        format!("{UNREACHABLE_PROBLEM}:{name}"),
-        message,
-    )
+    let id = format!("{UNREACHABLE_PROBLEM}:{name}");
+    Problem::of_kind(FindingKind::Silent, id, message)
 }
 
 pub(super) fn check_reachable(
@@ -122,12 +117,8 @@ pub(super) fn check_reachable(
     if !unheard.never_heard.is_empty()
         && let Some(members) = Members::read(root)?
     {
-        names.extend(
-            unheard
-                .never_heard
-                .iter()
-                .filter(|name| !members.is_online(name)),
-        );
+        let is_offline = |name: &&String| !members.is_online(name);
+        names.extend(unheard.never_heard.iter().filter(is_offline));
     }
 
     let problem = |name: &String| unreachable(name, &describe_guests(root, node, name));
@@ -166,10 +157,8 @@ pub(super) fn check_master(
     } else {
         format!("{}, and {message}", describe_unreachable(&unheard.lost))
     };
-    Ok(vec![
-        Problem::of_kind(FindingKind::NoMaster, NO_MASTER_PROBLEM, message)
-            .with_command("cias doctor"),
-    ])
+    let problem = Problem::of_kind(FindingKind::NoMaster, NO_MASTER_PROBLEM, message);
+    Ok(vec![problem.with_command("cias doctor")])
 }
 
 /// The Master as this node hears it. The monitor and the node's report to the doctor both go by this.
@@ -218,17 +207,10 @@ pub(crate) fn describe_no_master(root: &Sysroot) -> String {
     }
 }
 
-#[expect(clippy::unnecessary_wraps, reason = "the signature of every probe")]
-pub(super) fn check_witness(system: &System, _: &ProbedNode) -> Result<Outcome> {
-    let witness = ElectionStatus::read(&system.root).and_then(|it| it.witness);
-    let problem = witness.filter(|it| !it.is_heard).map(|witness| {
-        warning(
-            "witness",
-            format!(
-                "the witness at {} is unreachable: check that `cias witness` runs there",
-                witness.address
-            ),
-        )
-    });
-    Ok(Some(Vec::from_iter(problem)))
+pub(super) fn check_witness(system: &System, _: &ProbedNode) -> Option<Problem> {
+    let witness = ElectionStatus::read(&system.root)?.witness?;
+    let address = witness.address;
+    let message =
+        format!("the witness at {address} is unreachable: check that `cias witness` runs there");
+    (!witness.is_heard).then(|| warning("witness", message))
 }

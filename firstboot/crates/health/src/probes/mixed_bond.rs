@@ -11,23 +11,19 @@ use cias_host::system::System;
 use cias_machine::facts::ServerFacts;
 use cias_status_page::problem::{FindingKind, Problem};
 
-use super::{Outcome, ProbedNode};
+use super::ProbedNode;
 
 const ROUND_DURATION: Duration = Duration::from_millis(200);
 
-pub(super) fn check_mixed_bond(system: &System, node: &ProbedNode) -> Result<Outcome> {
+pub(super) fn check_mixed_bond(system: &System, node: &ProbedNode) -> Result<Vec<Problem>> {
     let root = &system.root;
     let (strays, symptom) = if bond::is_active_backup(root) {
-        (
-            probe_standby_nics(system, node)?,
-            "receives no broadcast from the active NIC",
-        )
+        let strays = probe_standby_nics(system, node)?;
+        (strays, "receives no broadcast from the active NIC")
     } else {
         let status = root.read_trimmed(&format!("/proc/net/bonding/{BOND}"));
-        (
-            outside_active_aggregator(&status.unwrap_or_default()),
-            "is not in the active LACP group",
-        )
+        let strays = outside_active_aggregator(&status.unwrap_or_default());
+        (strays, "is not in the active LACP group")
     };
 
     let finding = |nic: &String| {
@@ -38,7 +34,7 @@ pub(super) fn check_mixed_bond(system: &System, node: &ProbedNode) -> Result<Out
         );
         Problem::of_kind(FindingKind::Network, format!("mixed-bond:{nic}"), message)
     };
-    Ok(Some(strays.iter().map(finding).collect()))
+    Ok(strays.iter().map(finding).collect())
 }
 
 /// The NICs with a link that are not on the active NIC's network.

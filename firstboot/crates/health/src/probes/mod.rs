@@ -6,20 +6,17 @@ pub(crate) mod backups;
 mod bonds;
 mod calendar;
 mod ceph;
-mod ceph_setup;
 mod certificates;
 pub(crate) mod comparison;
 pub(crate) mod configuration;
 mod crashes;
 pub mod damage;
-mod disks;
+pub(crate) mod disks;
 mod down_guests;
 pub(crate) mod drive_cache;
-pub(crate) mod frozen;
 mod gateway;
 mod guest_storages;
 mod guests;
-mod hooks;
 mod host;
 mod jobs;
 mod lan;
@@ -37,10 +34,9 @@ mod scrub;
 mod services;
 mod slow_storage;
 mod smart;
-mod space;
+pub(crate) mod space;
 pub mod storage;
 mod storage_access;
-mod storage_key;
 mod survival;
 pub(crate) mod unfinished;
 mod write;
@@ -102,7 +98,7 @@ pub(crate) static PROBES: &[Probe] = &[
     Probe::new(Disks, "ceph-disks", 5, || Box::new(ceph::CephShare(Disks))).of_site().confirmed_after(45),
     Probe::new(Space, "ceph-space", 5, || Box::new(ceph::CephShare(Space))).of_site(),
     Probe::new(Redundancy, "ceph-redundancy", 5, || Box::new(ceph::CephShare(Redundancy))).of_site().confirmed_after(45),
-    Probe::new(Redundancy, CEPH_SETUP_PROBLEM, 3, || Box::new(ceph_setup::check)).instant().with_quorum(),
+    Probe::new(Redundancy, CEPH_SETUP_PROBLEM, 3, || Box::new(ceph::check_setup)).instant().with_quorum(),
     Probe::new(Redundancy, "votes", 10, stateful::<redundancy::Votes>).of_site(),
     Probe::new(Redundancy, qdevice::QDEVICE_PROBE, 10, || Box::new(qdevice::check)).of_site(),
     Probe::new(Redundancy, COPIES_PROBLEM, 10, stateful::<redundancy::Copies>).of_site(),
@@ -128,7 +124,7 @@ pub(crate) static PROBES: &[Probe] = &[
     Probe::new(Cluster, NO_MASTER_PROBLEM, 5, || members::with_grace(members::check_master)).compared().certain(),
     Probe::new(Cluster, jobs::JOB_PROBLEM, 30, || Box::new(jobs::check)).instant(),
     Probe::new(Cluster, "witness", 10, || Box::new(members::check_witness)).of_site(),
-    Probe::new(Cluster, "frozen", 5, || Box::new(frozen::check_frozen_guests)).instant(),
+    Probe::new(Cluster, "frozen", 5, || Box::new(guests::check_frozen)).instant(),
     Probe::new(Cluster, RECOVERY_PROBLEM, 20, || Box::new(recovery::check_hold)).instant(),
     Probe::new(Cluster, unfinished::MAINTENANCE_PROBLEM, 5, || Box::new(unfinished::check_maintenance)).of_site(),
     Probe::new(Cluster, unfinished::SITE_MAINTENANCE_PROBLEM, 5, || Box::new(unfinished::check_site_maintenance)).of_site().instant(),
@@ -169,7 +165,7 @@ pub(crate) static PROBES: &[Probe] = &[
     Probe::routine(scrub::SCRUB_PROBE, 10, || Box::new(scrub::check)).of_site().with_quorum().certain(),
     Probe::routine("drive-cache", 300, || Box::new(drive_cache::check_drive_cache)).with_quorum(),
     Probe::routine("set-aside", 300, || Box::new(unfinished::check_set_aside_disks)).with_quorum(),
-    Probe::routine("hook", 60, || Box::new(hooks::check)).with_quorum(),
+    Probe::routine("hook", 60, || Box::new(unfinished::check_hooks)).with_quorum(),
     Probe::on_request("setup", || Box::new(host::check_setup)),
     Probe::on_request("system-ext3", || Box::new(disks::check_system_ext3)),
     Probe::on_request("moosefs-mount", || Box::new(storage::check_moosefs_mount)),
@@ -194,9 +190,40 @@ pub(crate) trait Check {
     }
 }
 
-impl<F: Fn(&System, &ProbedNode) -> Result<Outcome>> Check for F {
+impl<F: Fn(&System, &ProbedNode) -> T, T: IntoOutcome> Check for F {
     fn run(&mut self, system: &System, node: &ProbedNode) -> Result<Outcome> {
-        self(system, node)
+        self(system, node).into_outcome()
+    }
+}
+
+/// What the function of a probe may return: an [`Outcome`] if a site may have nothing to check, and
+/// otherwise just its problems, or its only one. A probe that can fail wraps that in a `Result`.
+pub(crate) trait IntoOutcome {
+    fn into_outcome(self) -> Result<Outcome>;
+}
+
+impl IntoOutcome for Outcome {
+    fn into_outcome(self) -> Result<Outcome> {
+        Ok(self)
+    }
+}
+
+impl IntoOutcome for Vec<Problem> {
+    fn into_outcome(self) -> Result<Outcome> {
+        Ok(Some(self))
+    }
+}
+
+/// Here `None` says that all is well.
+impl IntoOutcome for Option<Problem> {
+    fn into_outcome(self) -> Result<Outcome> {
+        Vec::from_iter(self).into_outcome()
+    }
+}
+
+impl<T: IntoOutcome> IntoOutcome for Result<T> {
+    fn into_outcome(self) -> Result<Outcome> {
+        self?.into_outcome()
     }
 }
 
@@ -204,9 +231,10 @@ fn stateful<C: Check + Default + 'static>() -> Box<dyn Check> {
     Box::<C>::default()
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Scope {
     /// Each node probes itself.
+    #[default]
     Node,
     /// The Master probes for all.
     Site,
@@ -484,8 +512,8 @@ fn joined(kind: FindingKind, id: &str, sentences: &[String]) -> Option<Problem> 
 
 /// The state and the id of each problem.
 #[cfg(test)]
-fn summary(outcome: Result<Outcome>) -> String {
-    let problems = outcome.unwrap().unwrap_or_default();
+fn summary(outcome: impl IntoOutcome) -> String {
+    let problems = outcome.into_outcome().unwrap().unwrap_or_default();
     let describe = |it: &Problem| format!("{} {}", it.state.as_str(), it.id);
     problems.iter().map(describe).collect::<Vec<_>>().join(", ")
 }

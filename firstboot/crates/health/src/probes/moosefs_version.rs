@@ -7,20 +7,17 @@ use cias_storage::moosefs::daemon::MfsDaemon;
 use cias_storage::moosefs::detect::{self, FAULTY_VERSION, MooseFsOrigin};
 use cias_storage::moosefs::old_mount::LOSS_RISK;
 
-use super::{Outcome, ProbedNode};
+use super::ProbedNode;
 
-pub(super) fn check_version(system: &System, _: &ProbedNode) -> Result<Outcome> {
+pub(super) fn check_version(system: &System, _: &ProbedNode) -> Result<Option<Problem>> {
     let Some(problem) = describe_problem(&system.root)? else {
-        return Ok(Some(Vec::new()));
+        return Ok(None);
     };
     let message = format!(
         "{problem}: run `cias upgrade cias-moosefs_*.deb` on one node, with the package of this release; `dpkg -i` and a reboot would skip its comparison of copies"
     );
-    Ok(Some(vec![Problem::of_kind(
-        FindingKind::Mount,
-        "moosefs-version",
-        message,
-    )]))
+    let finding = Problem::of_kind(FindingKind::Mount, "moosefs-version", message);
+    Ok(Some(finding))
 }
 
 fn describe_problem(root: &Sysroot) -> Result<Option<String>> {

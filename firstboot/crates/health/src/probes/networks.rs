@@ -19,11 +19,9 @@ use super::{Outcome, ProbedNode, warning};
 
 const MAX_PARALLEL_PINGS: usize = 16;
 
-#[expect(clippy::unnecessary_wraps, reason = "the signature of every probe")]
-pub(super) fn check_guest_filter(system: &System, _: &ProbedNode) -> Result<Outcome> {
-    let failure = system.root.read_trimmed(GUEST_FILTER_FAILURE);
-    let problem = failure.map(|it| warning("guest-filter", cias_host::text::line(&it)));
-    Ok(Some(Vec::from_iter(problem)))
+pub(super) fn check_guest_filter(system: &System, _: &ProbedNode) -> Option<Problem> {
+    let failure = system.root.read_trimmed(GUEST_FILTER_FAILURE)?;
+    Some(warning("guest-filter", cias_host::text::line(&failure)))
 }
 
 pub(super) fn check(system: &System, node: &ProbedNode) -> Result<Outcome> {

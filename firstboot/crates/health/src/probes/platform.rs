@@ -5,28 +5,25 @@ use anyhow::Result;
 use cias_host::system::System;
 use cias_machine::facts::Hardware;
 use cias_master::firewall_rules::{ceph_rules, needed_traffic};
-use cias_platform::init;
 use cias_platform::network::pve_firewall::{self, Direction, PveFirewall};
-use cias_platform::network::{self};
 use cias_platform::release::{self, Support};
+use cias_platform::{init, network};
 use cias_status_page::problem::{FindingKind, Problem};
 
-use super::{Outcome, ProbedNode};
+use super::ProbedNode;
 
 /// A newer release of a known series is only a warning of `cias status`: nothing is wrong with it.
-#[expect(clippy::unnecessary_wraps, reason = "the signature of every probe")]
-pub(super) fn check_release(system: &System, _: &ProbedNode) -> Result<Outcome> {
+pub(super) fn check_release(system: &System, _: &ProbedNode) -> Option<Problem> {
     let root = &system.root;
-    let unsupported = Hardware::read(root)
-        .pve_version
-        .filter(|version| release::support(root, version) == Support::Unsupported);
-    let message = unsupported.and_then(|version| release::describe_unknown(root, &version));
-    Ok(Some(Vec::from_iter(message.map(|message| {
-        Problem::of_kind(FindingKind::Release, "release", message)
-    }))))
+    let version = Hardware::read(root).pve_version?;
+    if release::support(root, &version) != Support::Unsupported {
+        return None;
+    }
+    let message = release::describe_unknown(root, &version)?;
+    Some(Problem::of_kind(FindingKind::Release, "release", message))
 }
 
-pub(super) fn check_failed_services(system: &System, _: &ProbedNode) -> Result<Outcome> {
+pub(super) fn check_failed_services(system: &System, _: &ProbedNode) -> Result<Vec<Problem>> {
     let root = &system.root;
     let mut findings = Vec::new();
     for service in init::of(root).failed_services(system)? {
@@ -38,21 +35,18 @@ pub(super) fn check_failed_services(system: &System, _: &ProbedNode) -> Result<O
         let finding = Problem::of_kind(FindingKind::Service, format!("service:{service}"), message);
         findings.push(finding.with_command(restart.trim_matches('`')));
     }
-    Ok(Some(findings))
+    Ok(findings)
 }
 
-#[expect(clippy::unnecessary_wraps, reason = "the signature of every probe")]
-pub(super) fn check_bond(system: &System, _: &ProbedNode) -> Result<Outcome> {
-    let problem = network::of(&system.root).bond_problem(&system.root);
-    Ok(Some(Vec::from_iter(problem.map(|message| {
-        Problem::of_kind(FindingKind::Network, "bond-mode", message)
-    }))))
+pub(super) fn check_bond(system: &System, _: &ProbedNode) -> Option<Problem> {
+    let message = network::of(&system.root).bond_problem(&system.root)?;
+    Some(Problem::of_kind(FindingKind::Network, "bond-mode", message))
 }
 
 /// Finds the traffic between the nodes that Proxmox's firewall drops. Reads `/etc/pve`.
-pub(super) fn check_firewall(system: &System, node: &ProbedNode) -> Result<Outcome> {
+pub(super) fn check_firewall(system: &System, node: &ProbedNode) -> Result<Option<Problem>> {
     let Some(firewall) = PveFirewall::read(&system.root, &node.identity.name)? else {
-        return Ok(Some(Vec::new()));
+        return Ok(None);
     };
 
     let lan = node.site.network.lan;
@@ -75,7 +69,7 @@ pub(super) fn check_firewall(system: &System, node: &ProbedNode) -> Result<Outco
         }
     }
     if dropped.is_empty() {
-        return Ok(Some(Vec::new()));
+        return Ok(None);
     }
 
     dropped.dedup();
@@ -84,5 +78,5 @@ pub(super) fn check_firewall(system: &System, node: &ProbedNode) -> Result<Outco
         dropped.join(", ")
     );
     let finding = Problem::of_kind(FindingKind::Firewall, "firewall", message);
-    Ok(Some(vec![finding.with_command(commands.join(" && "))]))
+    Ok(Some(finding.with_command(commands.join(" && "))))
 }

@@ -8,9 +8,9 @@ use cias_storage::moosefs::mount_point::is_moosefs_mounted;
 use cias_storage::recovery::hold::{self, RECOVERING_MARKER};
 use cias_storage::recovery::status;
 
-use super::{Outcome, ProbedNode};
+use super::ProbedNode;
 
-pub(super) fn check_bundles(system: &System, node: &ProbedNode) -> Result<Outcome> {
+pub(super) fn check_bundles(system: &System, node: &ProbedNode) -> Result<Option<Problem>> {
     let mut messages = status::problems(&system.root)?;
     if system.root.try_exists(RECOVERING_MARKER)? {
         messages.push(format!(
@@ -18,25 +18,16 @@ pub(super) fn check_bundles(system: &System, node: &ProbedNode) -> Result<Outcom
             node.site.describe_founder()
         ));
     }
-    Ok(Some(Vec::from_iter(super::joined(
-        FindingKind::Disk,
-        "bundle",
-        &messages,
-    ))))
+    Ok(super::joined(FindingKind::Disk, "bundle", &messages))
 }
 
 /// Finds that `MooseFS` is kept off this node's disks until the site is recovered.
-#[expect(clippy::unnecessary_wraps, reason = "the signature of every probe")]
-pub(super) fn check_hold(system: &System, node: &ProbedNode) -> Result<Outcome> {
+pub(super) fn check_hold(system: &System, node: &ProbedNode) -> Option<Problem> {
     if is_moosefs_mounted(&system.root) {
-        return Ok(Some(Vec::new()));
+        return None;
     }
-    let problem = |reason| {
-        Problem::of_kind(FindingKind::Mount, RECOVERY_PROBLEM, reason)
-            .with_state(PromiseState::Failed)
-            .with_command("cias recover --dry-run")
-    };
-    Ok(Some(Vec::from_iter(
-        hold::explanation(&system.root, &node.site).map(problem),
-    )))
+    let reason = hold::explanation(&system.root, &node.site)?;
+    let problem = Problem::of_kind(FindingKind::Mount, RECOVERY_PROBLEM, reason)
+        .with_state(PromiseState::Failed);
+    Some(problem.with_command("cias recover --dry-run"))
 }

@@ -25,22 +25,15 @@ const JOIN_TIME: Duration = Duration::from_mins(10);
 const COPY_STALL_TIME: Duration = Duration::from_mins(12);
 
 /// The members, unless one is in maintenance, for which the administrator has given up the reserve.
-pub(super) fn members_in_service(root: &Sysroot) -> Result<Option<Vec<ClusterPeer>>> {
+fn members_in_service(root: &Sysroot) -> Result<Option<Vec<ClusterPeer>>> {
     let peers = peers::all(root)?;
-    Ok(peers
-        .iter()
-        .all(|peer| !peer.in_maintenance)
-        .then_some(peers))
+    let are_in_service = peers.iter().all(|peer| !peer.in_maintenance);
+    Ok(are_in_service.then_some(peers))
 }
 
-pub(super) fn in_maintenance(probe: &str) -> Vec<Problem> {
-    vec![
-        pending(
-            probe,
-            format!("the reserve of {probe} is not checked while a node is out of service"),
-        )
-        .with_cause(MAINTENANCE_PROBLEM),
-    ]
+fn in_maintenance(probe: &str) -> Vec<Problem> {
+    let message = format!("the reserve of {probe} is not checked while a node is out of service");
+    vec![pending(probe, message).with_cause(MAINTENANCE_PROBLEM)]
 }
 
 /// Whether the site is large enough to go on without a node.
@@ -57,10 +50,7 @@ struct Growth {
 
 impl Growth {
     fn observe(&mut self, member_count: usize) {
-        if self
-            .member_count
-            .is_some_and(|before| before < member_count)
-        {
+        if self.member_count.is_some_and(|it| it < member_count) {
             self.grown_at = Some(clock::monotonic());
         }
         self.member_count = Some(member_count);
@@ -149,10 +139,8 @@ impl Check for Copies {
             let is_copying = can_copy && clock::since(progress_at) < COPY_STALL_TIME;
 
             let problem = if is_copying { pending } else { warning };
-            return Ok(Some(vec![problem(
-                COPIES_PROBLEM,
-                describe_shortage(undergoal - chunks.missing()),
-            )]));
+            let message = describe_shortage(undergoal - chunks.missing());
+            return Ok(Some(vec![problem(COPIES_PROBLEM, message)]));
         }
         self.best = None;
 

@@ -7,7 +7,7 @@ use cias_status_page::problem::{FindingKind, Problem};
 use cias_storage::moosefs::file_users;
 use cias_storage::moosefs::scrub_record::{COPIES_DIFFERED, ScrubRecord};
 
-use super::{Outcome, ProbedNode};
+use super::ProbedNode;
 
 pub(super) const SCRUB_PROBE: &str = "scrub";
 
@@ -17,9 +17,9 @@ const COPIES_DIFFER: &str =
 /// The runs of about an hour. A single one may fail because a daemon restarts.
 const FAILED_RUNS_UNTIL_WARNING: u32 = 12;
 
-pub(super) fn check(system: &System, node: &ProbedNode) -> Result<Outcome> {
+pub(super) fn check(system: &System, node: &ProbedNode) -> Result<Vec<Problem>> {
     if !node.is_master {
-        return Ok(Some(Vec::new()));
+        return Ok(Vec::new());
     }
     let record = ScrubRecord::read(&system.root)?;
 
@@ -41,12 +41,10 @@ pub(super) fn check(system: &System, node: &ProbedNode) -> Result<Outcome> {
     }
     if record.failed_runs >= FAILED_RUNS_UNTIL_WARNING {
         let message = format!("the scrub cannot compare the copies: {}", record.last_error);
-        problems.push(
-            Problem::of_kind(FindingKind::Chunks, SCRUB_PROBE, message)
-                .with_command("cias watch scrub"),
-        );
+        let problem = Problem::of_kind(FindingKind::Chunks, SCRUB_PROBE, message);
+        problems.push(problem.with_command("cias watch scrub"));
     }
-    Ok(Some(problems))
+    Ok(problems)
 }
 
 #[cfg(test)]
@@ -57,7 +55,7 @@ mod tests {
     use super::super::{example_node, summary};
     use super::*;
 
-    fn check_record(text: &str) -> Result<Outcome> {
+    fn check_record(text: &str) -> Result<Vec<Problem>> {
         let tree = Tree::from_text(&format!(
             "/etc/pve/local -> nodes/a\n/etc/pve/nodes/a/\n/etc/pve/priv/cias/health/scrub.json = {text}\n"
         ));

@@ -4,8 +4,9 @@
 use anyhow::Result;
 use cias_host::system::System;
 use cias_platform::init;
+use cias_status_page::problem::Problem;
 
-use super::{Outcome, ProbedNode, pending, warning};
+use super::{ProbedNode, pending, warning};
 
 pub(super) const SERVICES_PROBE: &str = "stopped-services";
 
@@ -19,7 +20,7 @@ const SERVICES: [(&str, &str); 6] = [
     ("spiceproxy", "SPICE consoles do not open"),
 ];
 
-pub(super) fn check(system: &System, node: &ProbedNode) -> Result<Outcome> {
+pub(super) fn check(system: &System, node: &ProbedNode) -> Result<Vec<Problem>> {
     let root = &system.root;
     let mut problems = Vec::new();
     for (service, effect) in SERVICES {
@@ -29,7 +30,7 @@ pub(super) fn check(system: &System, node: &ProbedNode) -> Result<Outcome> {
         }
         if node.is_setting_up || init::is_shutting_down(root) {
             let message = "the services of Proxmox VE are starting or stopping";
-            return Ok(Some(vec![pending(SERVICES_PROBE, message)]));
+            return Ok(vec![pending(SERVICES_PROBE, message)]);
         }
 
         let message = format!("the service {service} is stopped: {effect}");
@@ -38,7 +39,7 @@ pub(super) fn check(system: &System, node: &ProbedNode) -> Result<Outcome> {
             warning(format!("stopped:{service}"), message).with_command(start.trim_matches('`')),
         );
     }
-    Ok(Some(problems))
+    Ok(problems)
 }
 
 #[cfg(test)]

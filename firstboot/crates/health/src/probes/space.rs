@@ -48,15 +48,15 @@ fn percent(used: u64, free: u64) -> u64 {
 
 /// The use of a file system. As in `df`, what is reserved for root counts as neither used nor free.
 #[derive(Clone, Copy, Debug)]
-struct SpaceUsage {
-    used_bytes: u64,
-    free_bytes: u64,
+pub(crate) struct SpaceUsage {
+    pub(crate) used_bytes: u64,
+    pub(crate) free_bytes: u64,
     used_inodes: u64,
     free_inodes: u64,
 }
 
 impl SpaceUsage {
-    fn measure(root: &Sysroot, point: &str) -> Result<Self> {
+    pub(crate) fn measure(root: &Sysroot, point: &str) -> Result<Self> {
         let stat = statvfs(&root.path(point)).with_context(|| format!("measuring {point}"))?;
         Ok(Self {
             used_bytes: stat.blocks().saturating_sub(stat.blocks_free()) * stat.fragment_size(),
@@ -70,30 +70,23 @@ impl SpaceUsage {
     fn shortage(self) -> Option<(PromiseState, String)> {
         let bytes = percent(self.used_bytes, self.free_bytes);
         let inodes = percent(self.used_inodes, self.free_inodes);
+        let (is_exhausted, shortage) = if bytes > WARNING_PERCENT {
+            let free = format_gigabytes(self.free_bytes);
+            let shortage = format!("is {bytes} % full, with {free} free");
+            (self.free_bytes < EXHAUSTED_BYTES, shortage)
+        } else if inodes > WARNING_PERCENT {
+            let shortage = format!("has used {inodes} % of its inodes");
+            (self.free_inodes == 0, shortage)
+        } else {
+            return None;
+        };
 
-        if bytes > WARNING_PERCENT {
-            let state = if self.free_bytes < EXHAUSTED_BYTES {
-                PromiseState::Failed
-            } else {
-                PromiseState::Warning
-            };
-            return Some((
-                state,
-                format!(
-                    "is {bytes} % full, with {} free",
-                    format_gigabytes(self.free_bytes)
-                ),
-            ));
-        }
-        if inodes > WARNING_PERCENT {
-            let state = if self.free_inodes == 0 {
-                PromiseState::Failed
-            } else {
-                PromiseState::Warning
-            };
-            return Some((state, format!("has used {inodes} % of its inodes")));
-        }
-        None
+        let state = if is_exhausted {
+            PromiseState::Failed
+        } else {
+            PromiseState::Warning
+        };
+        Some((state, shortage))
     }
 }
 
@@ -108,7 +101,7 @@ pub(super) fn storage_shortage(usage: StorageUsage) -> Option<(PromiseState, Str
     space.shortage()
 }
 
-pub(super) fn check_file_systems(system: &System, _: &ProbedNode) -> Result<Outcome> {
+pub(super) fn check_file_systems(system: &System, _: &ProbedNode) -> Result<Vec<Problem>> {
     let mounts = mounts::all(&system.root);
     let mut problems = Vec::new();
     for (point, effect) in FILE_SYSTEMS {
@@ -141,7 +134,7 @@ pub(super) fn check_file_systems(system: &System, _: &ProbedNode) -> Result<Outc
             problems.push(warning(format!("data-space:{point}"), message));
         }
     }
-    Ok(Some(problems))
+    Ok(problems)
 }
 
 /// Measures each pool's top dataset. `zpool list` would count reservations and parity as free.
@@ -182,13 +175,8 @@ pub(super) fn check_thin_pools(system: &System, _: &ProbedNode) -> Result<Outcom
     }
     let status = Command::new("dmsetup").args(["status", "--target", "thin-pool", "--noflush"]);
     let output = system.runner.run(&status.timeout(DMSETUP_TIMEOUT))?;
-    Ok(Some(
-        output
-            .stdout
-            .lines()
-            .filter_map(thin_pool_problem)
-            .collect(),
-    ))
+    let problems = output.stdout.lines().filter_map(thin_pool_problem);
+    Ok(Some(problems.collect()))
 }
 
 /// A line is `NAME: START LENGTH thin-pool TRANSACTION USED/METADATA USED/DATA ROOT MODE ...`.
@@ -203,12 +191,8 @@ fn thin_pool_problem(line: &str) -> Option<Problem> {
     };
 
     let takes_writes = status.split(' ').any(|word| word == "rw");
-    let problem = match status
-        .split(' ')
-        .filter_map(share)
-        .max()
-        .filter(|_| takes_writes)
-    {
+    let fullest = status.split(' ').filter_map(share).max();
+    let problem = match fullest.filter(|_| takes_writes) {
         Some(..=WARNING_PERCENT) => return None,
         Some(used) => warning(
             id,
@@ -237,23 +221,19 @@ impl Check for MooseFsSpace {
 fn moosefs_problem(mut servers: Vec<ChunkserverUsage>, goal: u8) -> Option<Problem> {
     servers.retain(|server| server.is_connected && server.size > 0);
     if let Some(ChunkserverUsage { address, .. }) = servers.iter().find(|it| full::is_full(it)) {
-        return Some(failed(
-            "moosefs",
-            format!("MooseFS is full on {address}, so guests' writes may wait: {MOOSEFS_REMEDY}"),
-        ));
+        let message =
+            format!("MooseFS is full on {address}, so guests' writes may wait: {MOOSEFS_REMEDY}");
+        return Some(failed("moosefs", message));
     }
 
     let size = full::usable_bytes(servers.iter().map(|server| server.size), goal);
     let free = full::usable_bytes(servers.iter().map(|server| server.free), goal);
     let used = percent(size.saturating_sub(free), free);
     if used > WARNING_PERCENT {
-        return Some(warning(
-            "moosefs",
-            format!(
-                "MooseFS is {used} % full, with space for {} of data: {MOOSEFS_REMEDY}",
-                format_gigabytes(free)
-            ),
-        ));
+        let free = format_gigabytes(free);
+        let message =
+            format!("MooseFS is {used} % full, with space for {free} of data: {MOOSEFS_REMEDY}");
+        return Some(warning("moosefs", message));
     }
 
     // With no more nodes than copies, each node has all data already.
@@ -268,12 +248,10 @@ fn moosefs_problem(mut servers: Vec<ChunkserverUsage>, goal: u8) -> Option<Probl
     if data <= full::usable_bytes(servers.iter().map(capacity), goal) {
         return None;
     }
-    Some(warning(
-        "moosefs-reserve",
-        format!(
-            "the data would not fit into MooseFS after the loss of {address}: {MOOSEFS_REMEDY}"
-        ),
-    ))
+    let message = format!(
+        "the data would not fit into MooseFS after the loss of {address}: {MOOSEFS_REMEDY}"
+    );
+    Some(warning("moosefs-reserve", message))
 }
 
 #[cfg(test)]

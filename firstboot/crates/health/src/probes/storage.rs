@@ -19,32 +19,24 @@ use cias_storage::moosefs::mount_point::shared_mounts;
 use cias_storage::moosefs::{detect, diskless, history, old_mount, rival};
 use cias_storage::recovery::hold;
 
-use super::{Outcome, ProbedNode};
+use super::damage::{self, MISSING_CHUNKS_PROBLEM};
+use super::{Outcome, ProbedNode, WRITE_PROBE, pending};
 
-#[expect(clippy::unnecessary_wraps, reason = "the signature of every probe")]
-pub(super) fn check_packages(system: &System, _: &ProbedNode) -> Result<Outcome> {
-    Ok(Some(
-        mismatch::explanation(&system.root)
-            .map(|why| Problem::of_kind(FindingKind::Mount, "packages", why))
-            .into_iter()
-            .collect(),
-    ))
+pub(super) fn check_packages(system: &System, _: &ProbedNode) -> Option<Problem> {
+    let why = mismatch::explanation(&system.root)?;
+    Some(Problem::of_kind(FindingKind::Mount, "packages", why))
 }
 
-pub(super) fn check_barriers(system: &System, _: &ProbedNode) -> Result<Outcome> {
+pub(super) fn check_barriers(system: &System, _: &ProbedNode) -> Result<Option<Problem>> {
     let warnings = disks::barriers::warnings(&system.root)?;
     let problem = super::joined(FindingKind::Disk, "barriers", &warnings);
-    Ok(Some(Vec::from_iter(
-        problem.map(|it| it.with_command("cias run")),
-    )))
+    Ok(problem.map(|it| it.with_command("cias run")))
 }
 
-pub(super) fn check_drivers(system: &System, _: &ProbedNode) -> Result<Outcome> {
+pub(super) fn check_drivers(system: &System, _: &ProbedNode) -> Result<Option<Problem>> {
     let warnings = disks::driver::warnings(&system.root)?;
     let problem = super::joined(FindingKind::Disk, "disk-driver", &warnings);
-    Ok(Some(Vec::from_iter(problem.map(|it| {
-        it.with_command("cias maintenance on && reboot")
-    }))))
+    Ok(problem.map(|it| it.with_command("cias maintenance on && reboot")))
 }
 
 /// The problem with this `id`, if the mount at `point` does not answer.
@@ -55,38 +47,30 @@ fn find_hang(system: &System, node: &ProbedNode, point: &str, id: &str) -> Optio
     let message = format!(
         "{point} does not answer, and all that use it wait; the remedy acts if another node reads it, and loses what is not yet written"
     );
-    Some(
-        Problem::of_kind(FindingKind::Mount, id, message)
-            .with_command("cias watch mounts; cias watch mounts --later 3"),
-    )
+    let problem = Problem::of_kind(FindingKind::Mount, id, message);
+    Some(problem.with_command("cias watch mounts; cias watch mounts --later 3"))
 }
 
-#[expect(clippy::unnecessary_wraps, reason = "the signature of every probe")]
-pub(super) fn check_nas_mounts(system: &System, node: &ProbedNode) -> Result<Outcome> {
+pub(super) fn check_nas_mounts(system: &System, node: &ProbedNode) -> Vec<Problem> {
     let mut points = shared_mounts(&system.root);
     points.retain(|point| point != MOOSEFS_MOUNT_POINT);
     let hangs = parallel::parallel_map(&points, 32, |point| {
         find_hang(system, node, point, &format!("mount:{point}"))
     });
-    Ok(Some(hangs.into_iter().flatten().collect()))
+    hangs.into_iter().flatten().collect()
 }
 
-#[expect(clippy::unnecessary_wraps, reason = "the signature of every probe")]
-pub(super) fn check_old_mount(system: &System, _: &ProbedNode) -> Result<Outcome> {
-    let problem = |warning| Problem::of_kind(FindingKind::Mount, "old-mount", warning);
-    Ok(Some(Vec::from_iter(
-        old_mount::warning(&system.root).map(problem),
-    )))
+pub(super) fn check_old_mount(system: &System, _: &ProbedNode) -> Option<Problem> {
+    let warning = old_mount::warning(&system.root)?;
+    Some(Problem::of_kind(FindingKind::Mount, "old-mount", warning))
 }
 
 /// Gives the doctor the cause of failing writes, under their id.
-pub(super) fn check_moosefs_mount(system: &System, node: &ProbedNode) -> Result<Outcome> {
+pub(super) fn check_moosefs_mount(system: &System, node: &ProbedNode) -> Result<Option<Problem>> {
     let root = &system.root;
-    let problem = if shared_mounts(root)
-        .iter()
-        .any(|it| it == MOOSEFS_MOUNT_POINT)
-    {
-        find_hang(system, node, MOOSEFS_MOUNT_POINT, super::WRITE_PROBE)
+    let is_mounted = shared_mounts(root).contains(&MOOSEFS_MOUNT_POINT.to_owned());
+    let problem = if is_mounted {
+        find_hang(system, node, MOOSEFS_MOUNT_POINT, WRITE_PROBE)
     } else if detect::installed_dialect(root)?.is_none()
         || hold::explanation(root, &node.site).is_some()
     {
@@ -95,65 +79,43 @@ pub(super) fn check_moosefs_mount(system: &System, node: &ProbedNode) -> Result<
         let message = format!(
             "{MOOSEFS_MOUNT_POINT} is not mounted, so that guests with a disk there do not start"
         );
-        Some(
-            Problem::of_kind(FindingKind::Mount, super::WRITE_PROBE, message)
-                .with_command("cias run"),
-        )
+        Some(Problem::of_kind(FindingKind::Mount, WRITE_PROBE, message).with_command("cias run"))
     };
-    Ok(Some(Vec::from_iter(
-        problem.map(|it| it.with_state(PromiseState::Failed)),
-    )))
+    Ok(problem.map(|it| it.with_state(PromiseState::Failed)))
 }
 
 /// Compares the metalogger with the metadata server's version of some seconds ago, which the
 /// elector knows.
-pub(super) fn check_metalogger(system: &System, node: &ProbedNode) -> Result<Outcome> {
+pub(super) fn check_metalogger(system: &System, node: &ProbedNode) -> Result<Option<Problem>> {
     let root = &system.root;
     if !SharedStorage::of(root, &node.site).has_moosefs() {
-        return Ok(Some(Vec::new()));
+        return Ok(None);
     }
     let Some(view) = ElectorView::read_fresh(root).filter(|view| view.leader().is_some()) else {
-        return Ok(Some(Vec::new()));
+        return Ok(None);
     };
 
-    let behind = view
-        .status
-        .position
+    let position = &view.status.position;
+    let behind = position
         .version
         .saturating_sub(history::metalogger_version(root));
-    let problem = match MfsDaemon::Metalogger.pid(root) {
+
+    let fault = match MfsDaemon::Metalogger.pid(root) {
         None => "does not run".to_owned(),
-        Some(_)
-            if behind > 0
-                && history::HistoryLabel::read(root)?.term == view.status.position.history =>
-        {
+        Some(_) if behind > 0 && history::HistoryLabel::read(root)?.term == position.history => {
             format!("is {} behind", count_of(behind, "change"))
         }
-        Some(_) => return Ok(Some(Vec::new())),
+        Some(_) => return Ok(None),
     };
-
-    Ok(Some(vec![
-        Problem::of_kind(
-            FindingKind::Metalogger,
-            "metalogger",
-            format!("its metalogger {problem}: a takeover has one copy less to choose from"),
-        )
-        .with_fix(Fix::Metalogger),
-    ]))
+    let message = format!("its metalogger {fault}: a takeover has one copy less to choose from");
+    let problem = Problem::of_kind(FindingKind::Metalogger, "metalogger", message);
+    Ok(Some(problem.with_fix(Fix::Metalogger)))
 }
 
-#[expect(clippy::unnecessary_wraps, reason = "the signature of every probe")]
-pub(super) fn check_kept_out_chunkserver(system: &System, _: &ProbedNode) -> Result<Outcome> {
-    let finding = |why| {
-        Problem::of_kind(FindingKind::RivalChunks, "rival-chunks", why)
-            .with_command("cias rival-chunks")
-    };
-    Ok(Some(
-        rival::quarantine_warning(&system.root)
-            .map(finding)
-            .into_iter()
-            .collect(),
-    ))
+pub(super) fn check_kept_out_chunkserver(system: &System, _: &ProbedNode) -> Option<Problem> {
+    let why = rival::quarantine_warning(&system.root)?;
+    let finding = Problem::of_kind(FindingKind::RivalChunks, "rival-chunks", why);
+    Some(finding.with_command("cias rival-chunks"))
 }
 
 /// Only the Master runs this check, for all nodes.
@@ -182,11 +144,8 @@ pub fn check_chunks(system: &System, node: &ProbedNode) -> Result<Outcome> {
         return Ok(Some(vec![
             Problem::of_kind(FindingKind::MetadataServer, "metadata-server", message)
                 .with_command(remedy),
-            super::pending(
-                super::damage::MISSING_CHUNKS_PROBLEM,
-                "the chunks cannot be counted",
-            )
-            .with_cause("metadata-server"),
+            pending(MISSING_CHUNKS_PROBLEM, "the chunks cannot be counted")
+                .with_cause("metadata-server"),
         ]));
     };
 
@@ -221,13 +180,8 @@ pub fn check_chunks(system: &System, node: &ProbedNode) -> Result<Outcome> {
     }
 
     if missing > 0 {
-        let excuse = super::damage::excuse(&disconnected, is_counting);
-        findings.extend(super::damage::findings(
-            system,
-            node,
-            missing,
-            excuse.as_deref(),
-        ));
+        let excuse = damage::excuse(&disconnected, is_counting);
+        findings.extend(damage::findings(system, node, missing, excuse.as_deref()));
     }
     Ok(Some(findings))
 }
@@ -264,8 +218,11 @@ mod tests {
         };
         let advice = || {
             let fake = Fake::default();
-            let checks = [check_moosefs_mount, super::super::recovery::check_hold];
-            let findings = checks.map(|check| check(&fake.on(tree.root()), &node).unwrap());
+            let system = fake.on(tree.root());
+            let findings = [
+                check_moosefs_mount(&system, &node).unwrap(),
+                super::super::recovery::check_hold(&system, &node),
+            ];
             let text = serde_json::to_string(&findings).unwrap();
             ["cias run", "cias recover"].map(|command| text.contains(command))
         };

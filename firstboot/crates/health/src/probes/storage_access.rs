@@ -4,23 +4,24 @@
 //! they cause no mail and block no update.
 
 use anyhow::Result;
-use cias_host::system::System;
+use cias_host::system::{Sysroot, System};
 use cias_host::wait::within;
 use cias_site::Site;
 use cias_status_page::problem::{FindingKind, Problem};
-use cias_storage::moosefs::{noexec, open_mounts};
+use cias_storage::moosefs::key_rounds::{self, KeyObstacle};
+use cias_storage::moosefs::{detect, noexec, open_mounts};
 
-use super::{Outcome, ProbedNode};
+use super::ProbedNode;
 
-pub(super) fn check(system: &System, node: &ProbedNode) -> Result<Outcome> {
+pub(super) fn check(system: &System, node: &ProbedNode) -> Result<Vec<Problem>> {
     let root = &system.root;
     let site = &node.site;
     let is_configured = open_mounts::exports_ask_for_password(root)?.is_some();
     if !is_configured || site.moosefs.closed == Some(false) {
-        return Ok(Some(Vec::new()));
+        return Ok(Vec::new());
     }
     if !site.moosefs.is_closed() {
-        return Ok(Some(vec![open_storage(site)]));
+        return Ok(vec![open_storage(site)]);
     }
 
     // An `/etc/pve` that fails or hangs has a finding of its own.
@@ -31,21 +32,14 @@ pub(super) fn check(system: &System, node: &ProbedNode) -> Result<Outcome> {
         let mut findings: Vec<_> = nodes.iter().map(|node| open_mount(node)).collect();
         let blocked = noexec::describe_blocked_guests(&root, &site).unwrap_or_default();
         findings.extend(super::joined(FindingKind::Mount, "noexec", &blocked));
-        findings.extend(super::storage_key::find_awaited_nodes(&root));
+        findings.extend(find_awaited_nodes(&root));
         findings
     };
-    Ok(Some(
-        within(node.pace.response_timeout() / 5, examine).unwrap_or_default(),
-    ))
+    Ok(within(node.pace.response_timeout() / 5, examine).unwrap_or_default())
 }
 
 fn open_storage(site: &Site) -> Problem {
-    let networks: Vec<_> = site
-        .moosefs
-        .networks
-        .iter()
-        .map(ToString::to_string)
-        .collect();
+    let networks = Vec::from_iter(site.moosefs.networks.iter().map(ToString::to_string));
     let message = format!(
         "the storage is open, so any machine in {} can read and delete all disks on MooseFS: \
          finish the upgrade, which closes it, or set moosefs.closed = false to accept that",
@@ -61,4 +55,40 @@ fn open_mount(node: &str) -> Problem {
     Problem::of_kind(FindingKind::Mount, "open-mount", message)
         .on(node)
         .with_command("cias maintenance on")
+}
+
+/// Finds the nodes for which the storage key waits. A site's own `MooseFS` has no key, and an
+/// outdated one has a finding of its own.
+fn find_awaited_nodes(root: &Sysroot) -> Vec<Problem> {
+    if !detect::can_prove_key(root).unwrap_or(false) {
+        return Vec::new();
+    }
+    let problem = |message| Problem::of_kind(FindingKind::Mount, "storage-key", message);
+    match key_rounds::obstacles(root) {
+        Ok(obstacles) => obstacles
+            .into_iter()
+            .map(|(node, obstacle)| problem(describe_obstacle(obstacle).to_owned()).on(&node))
+            .collect(),
+        Err(error) => vec![problem(format!("the storage key cannot change: {error:#}"))],
+    }
+}
+
+fn describe_obstacle(obstacle: KeyObstacle) -> &'static str {
+    match obstacle {
+        KeyObstacle::Unreachable => {
+            "a change of the storage key waits for it, because it is unreachable: power it on, or remove it with `cias remove`"
+        }
+        KeyObstacle::Behind => {
+            "a change of the storage key waits for its agent: /var/log/cias/agent.log there shows why"
+        }
+        KeyObstacle::OldPackages => {
+            "the storage asks for no key, because this node cannot prove one: give it both packages of this release with `cias upgrade`"
+        }
+        KeyObstacle::OldDaemons => {
+            "the storage asks for no key yet, because MooseFS there has not taken it up: run `cias run` there, or finish `cias upgrade`"
+        }
+        KeyObstacle::OldMount => {
+            "the storage asks for no key yet, because its mount cannot prove one: it mounts again by itself once nothing uses /mnt/mfs, as in `cias maintenance on`, or at a reboot; mount your own mounts of MooseFS again too"
+        }
+    }
 }

@@ -14,8 +14,7 @@ use cias_platform::guests::config;
 use cias_platform::json_file::{JsonFile, Replaceable};
 use cias_platform::pmxcfs;
 use cias_status_page::promises::Problem;
-use cias_status_page::readings::Reading;
-use cias_status_page::survival::SurvivalReading;
+use cias_status_page::readings::{Reading, SurvivalReading};
 
 use super::redundancy::expects_failover;
 use super::{Check, Outcome, ProbedNode, members, pending, warning};

@@ -1,13 +1,15 @@
-//! What waits for the administrator to finish it: a command, a maintenance, or set-aside disks.
+//! What waits for the administrator to finish it: a command, a hook, a maintenance, or set-aside disks.
 
 use anyhow::Result;
-use cias_cluster::peers;
+use cias_cluster::peers::{self, ClusterPeer};
 use cias_guests::set_aside;
 use cias_guests::takeover::site_maintenance;
+use cias_hooks::HookState;
 use cias_host::files;
 use cias_host::system::{Sysroot, System};
 use cias_platform::cluster::conf;
 use cias_platform::interruption;
+use cias_site::hooks::HookScope;
 use cias_state::unfinished::{
     self, COORDINATOR_LOCK, DISK_ADDITION_MARKER, REBUILD_JOURNAL, RECOVERY_JOURNAL, REPAIR_MARKER,
     ROTATION_IN_PROGRESS, STEP_LOCK,
@@ -24,31 +26,25 @@ pub(crate) const MAINTENANCE_PROBLEM: &str = "maintenance";
 pub(crate) const SITE_MAINTENANCE_PROBLEM: &str = "site-maintenance";
 
 /// The disks that this node keeps of guests that were restored elsewhere.
-pub(super) fn check_set_aside_disks(system: &System, node: &ProbedNode) -> Result<Outcome> {
-    let copies = set_aside::on_node(system, &node.identity.name)?;
-    Ok(Some(
-        copies
-            .iter()
-            .map(|copy| {
-                Problem::of_kind(
-                    FindingKind::SetAside,
-                    format!("set-aside:{}", copy.name),
-                    copy.describe(&system.root),
-                )
-            })
-            .collect(),
-    ))
+pub(super) fn check_set_aside_disks(system: &System, node: &ProbedNode) -> Result<Vec<Problem>> {
+    let mut findings = Vec::new();
+    for copy in set_aside::on_node(system, &node.identity.name)? {
+        let id = format!("set-aside:{}", copy.name);
+        let message = copy.describe(&system.root);
+        findings.push(Problem::of_kind(FindingKind::SetAside, id, message));
+    }
+    Ok(findings)
 }
 
 /// The commands that were typed on this node, and have ended before their work was done.
-pub(super) fn check_commands(system: &System, node: &ProbedNode) -> Result<Outcome> {
+pub(super) fn check_commands(system: &System, node: &ProbedNode) -> Result<Vec<Problem>> {
     let root = &system.root;
     // A command may begin or end while its traces are read.
     let is_at_work = || is_locked(root, COORDINATOR_LOCK) || is_locked(root, STEP_LOCK);
     let was_at_work = is_at_work();
     let commands = begun_commands(root, node)?;
     if was_at_work || is_at_work() {
-        return Ok(Some(Vec::new()));
+        return Ok(Vec::new());
     }
 
     let problem = |command: &String| {
@@ -70,7 +66,7 @@ pub(super) fn check_commands(system: &System, node: &ProbedNode) -> Result<Outco
     let mut problems: Vec<Problem> = commands.iter().map(problem).collect();
     problems.sort_by(|one, other| one.id.cmp(&other.id));
     problems.dedup_by(|one, other| one.id == other.id);
-    Ok(Some(problems))
+    Ok(problems)
 }
 
 fn begun_commands(root: &Sysroot, node: &ProbedNode) -> Result<Vec<String>> {
@@ -118,51 +114,68 @@ fn begun_commands(root: &Sysroot, node: &ProbedNode) -> Result<Vec<String>> {
 }
 
 /// An update that has stopped. Its node is in maintenance, and so raises no alarm even if it is dead.
-pub(super) fn check_update(system: &System, node: &ProbedNode) -> Result<Outcome> {
+pub(super) fn check_update(system: &System, node: &ProbedNode) -> Result<Option<Problem>> {
     if !node.is_master {
-        return Ok(Some(Vec::new()));
+        return Ok(None);
     }
     let finding = UpdateRecord::read(&system.root)?.and_then(|record| {
         let problem = Problem::of_kind(FindingKind::Release, "update", record.problem()?);
         Some(problem.with_command(record.command()))
     });
-    Ok(Some(Vec::from_iter(finding)))
+    Ok(finding)
 }
 
 /// A maintenance of the whole site, which is easily forgotten.
-#[expect(clippy::unnecessary_wraps, reason = "the signature of every probe")]
-pub(super) fn check_site_maintenance(system: &System, _: &ProbedNode) -> Result<Outcome> {
-    if !site_maintenance::is_active(&system.root) {
-        return Ok(Some(Vec::new()));
-    }
+pub(super) fn check_site_maintenance(system: &System, _: &ProbedNode) -> Option<Problem> {
     let message =
         "the site is in maintenance, so that no guest of a failed node is started elsewhere";
-    Ok(Some(vec![
-        Problem::of_kind(
-            FindingKind::SiteMaintenance,
-            SITE_MAINTENANCE_PROBLEM,
-            message,
-        )
-        .with_command("cias maintenance off --site"),
-    ]))
+    let problem = Problem::of_kind(
+        FindingKind::SiteMaintenance,
+        SITE_MAINTENANCE_PROBLEM,
+        message,
+    )
+    .with_command("cias maintenance off --site");
+    site_maintenance::is_active(&system.root).then_some(problem)
 }
 
 /// A node's maintenance is pending, so a forgotten one becomes a warning.
-pub(super) fn check_maintenance(system: &System, _: &ProbedNode) -> Result<Outcome> {
-    let mut problems = Vec::new();
-    for peer in peers::all(&system.root)?
-        .iter()
-        .filter(|it| it.in_maintenance)
-    {
-        let name = &peer.name;
+pub(super) fn check_maintenance(system: &System, _: &ProbedNode) -> Result<Vec<Problem>> {
+    let mut peers = peers::all(&system.root)?;
+    peers.retain(|peer| peer.in_maintenance);
+    let problem = |ClusterPeer { name, .. }| {
         let message =
             format!("{name} is still out of service: `cias maintenance off` there ends that");
-        problems.push(super::pending(
-            format!("{MAINTENANCE_PROBLEM}:{name}"),
-            message,
-        ));
+        super::pending(format!("{MAINTENANCE_PROBLEM}:{name}"), message)
+    };
+    Ok(peers.into_iter().map(problem).collect())
+}
+
+/// The hooks that have failed or were interrupted: each node reports its own, and the Master those
+/// of the cluster.
+pub(super) fn check_hooks(system: &System, node: &ProbedNode) -> Result<Outcome> {
+    if node.site.hooks.is_empty() {
+        return Ok(None);
     }
-    Ok(Some(problems))
+    let mut findings = Vec::new();
+    for status in cias_hooks::statuses(&system.root, &node.site)? {
+        let is_reported_here = match status.once_per {
+            HookScope::Node => status.node.as_ref() == Some(&node.identity.name),
+            HookScope::Cluster => node.is_master,
+        };
+        if is_reported_here && matches!(status.state, HookState::Failed | HookState::Interrupted) {
+            let log = cias_hooks::log_file(&status.hook);
+            let message = format!(
+                "{}; read {log} there before you repeat it",
+                status.describe()
+            );
+            let remedy = format!("cias hook run {}", status.hook);
+            findings.push(
+                Problem::of_kind(FindingKind::Hook, format!("hook:{}", status.hook), message)
+                    .with_command(remedy),
+            );
+        }
+    }
+    Ok(Some(findings))
 }
 
 #[cfg(test)]

@@ -39,37 +39,23 @@ const RESTORE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How many warnings the banner shows; `cias status` shows them all.
 const MAX_WARNINGS_SHOWN: usize = 3;
 
-/// Shows the state in which `cias run` has left the node.
+/// Writes the banner of the state in which `cias run` has left the node, and prints it on the console.
 pub fn show_after_run(
     system: &System,
     site: Option<&Site>,
     journal: &JournalState,
     stop_reason: Option<&str>,
 ) -> Result<()> {
-    let status = NodeStatus::from_journal(journal, false).with_stop_reason(stop_reason);
-    show(system, site, &status)
-}
-
-/// Writes the banner of `status`, and prints it on the console.
-pub(crate) fn show(system: &System, site: Option<&Site>, status: &NodeStatus) -> Result<()> {
-    let status = &NodeStatus {
-        status_page_url: page::url(&system.root, status.address),
-        wan_urls: wan::read_wan_urls(&system.root, site),
-        ..status.clone()
-    };
-    let details = status_lines(status);
+    let mut status = NodeStatus::from_journal(journal, false).with_stop_reason(stop_reason);
+    status.status_page_url = page::url(&system.root, status.address);
+    status.wan_urls = wan::read_wan_urls(&system.root, site);
+    let details = status_lines(&status);
 
     {
         let _lock = files::lock_blocking(&system.root.path(ISSUE_LOCK_FILE))?;
         // An unreadable agent status is left out of the banner; `cias status` reports the error.
-        let agent = runtime::read(&system.root).unwrap_or_default();
-        write_issue_file(
-            &system.root,
-            &NodeStatus {
-                agent,
-                ..status.clone()
-            },
-        )?;
+        status.agent = runtime::read(&system.root).unwrap_or_default();
+        write_issue_file(&system.root, &status)?;
     }
 
     log::info!("{}", status.headline());
@@ -140,12 +126,9 @@ pub fn restore(root: &Sysroot) -> Result<()> {
 fn write_issue_file(root: &Sysroot, status: &NodeStatus) -> Result<()> {
     let mut lines = status_lines(status);
     lines.extend(status.agent.iter().flat_map(agent_lines));
-    lines.extend(
-        ElectionStatus::read(root)
-            .iter()
-            .filter(|votes| votes.active)
-            .flat_map(ElectionStatus::lines),
-    );
+    if let Some(votes) = ElectionStatus::read(root).filter(|votes| votes.active) {
+        lines.extend(votes.lines());
+    }
 
     let path = root.path(init::of(root).issue_file());
     if let Some(directory) = path.parent().filter(|directory| !directory.exists()) {
@@ -190,11 +173,8 @@ fn status_lines(status: &NodeStatus) -> Vec<String> {
         ));
     }
     if let Some(error) = &status.error {
-        lines.extend(
-            message(&format!("reason: {error}"))
-                .split('\n')
-                .map(ToOwned::to_owned),
-        );
+        let reason = message(&format!("reason: {error}"));
+        lines.extend(reason.split('\n').map(ToOwned::to_owned));
     }
 
     for warning in status.warnings.iter().take(MAX_WARNINGS_SHOWN) {
@@ -238,13 +218,8 @@ fn agent_lines(agent: &AgentStatus) -> Vec<String> {
         None => "Master: none is heard".to_owned(),
     });
 
-    lines.extend(
-        status
-            .silence_reason
-            .iter()
-            .chain(&status.cluster_problem)
-            .cloned(),
-    );
+    lines.extend(status.silence_reason.clone());
+    lines.extend(status.cluster_problem.clone());
     lines.extend(status.election_problems());
     lines.extend(status.run_outcome.iter().cloned());
     lines

@@ -7,7 +7,7 @@ use cias_guests::outlook::{self, Fate, GuestOutlook, ObstacleKind, name_guests};
 use cias_host::system::Sysroot;
 use cias_host::wait::within;
 use cias_site::installed;
-use cias_status_page::survival::{FailoverOutcome, GuestSurvival};
+use cias_status_page::snapshot::{FailoverOutcome, GuestSurvival};
 use serde::Serialize;
 
 const READ_TIMEOUT: Duration = Duration::from_secs(10);

@@ -38,7 +38,7 @@ use serde::Serialize;
 use self::votes::ElectionStatus;
 
 /// What `cias status` shows.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Default, Serialize)]
 pub struct NodeStatus {
     /// Version of this layout.
     pub(crate) schema: u32,
@@ -122,10 +122,11 @@ pub struct VipStatus {
 }
 
 /// The state of all stages together.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum OverallState {
     /// Not begun, or between two stages.
+    #[default]
     Pending,
     /// At work now.
     Working,
@@ -170,17 +171,12 @@ pub struct CurrentStep {
 impl NodeStatus {
     /// The status of the node below `root`.
     pub fn read(root: &Sysroot) -> Result<Self> {
-        let status = Self::from_journal(
-            &journal::read(root)?.unwrap_or_default(),
-            is_journal_locked(root),
-        );
+        let journal = journal::read(root)?.unwrap_or_default();
+        let status = Self::from_journal(&journal, is_journal_locked(root));
         let waiting_for = waiting_reason(root, status.state);
         let agent = runtime::read(root)?;
-        let mut status = status.with_stop_reason(
-            agent
-                .as_ref()
-                .and_then(|agent| agent.published.stopped.as_deref()),
-        );
+        let stop_reason = agent.as_ref().and_then(|it| it.published.stopped.as_ref());
+        let mut status = status.with_stop_reason(stop_reason.map(String::as_str));
 
         if is_diskless(root) {
             status.warnings.push(DISKLESS_WARNING.to_owned());
@@ -213,13 +209,8 @@ impl NodeStatus {
         let vip = VipStatus::read(root, is_founder);
         // Only root can read the site file, and a broken one must not hide the status.
         let site = installed::load(root).ok();
-        let web_urls = web_urls::read(
-            root,
-            site.as_ref(),
-            &nodes,
-            vip.as_ref().map(|vip| vip.address),
-            status.address,
-        );
+        let vip_address = vip.as_ref().map(|vip| vip.address);
+        let web_urls = web_urls::read(root, site.as_ref(), &nodes, vip_address, status.address);
 
         Ok(Self {
             agent,
@@ -243,13 +234,9 @@ impl NodeStatus {
     /// The status that follows from a journal. `is_running` tells whether a process holds the
     /// journal's lock.
     pub fn from_journal(journal: &JournalState, is_running: bool) -> Self {
-        let unfinished = [journal::IDENTITY_STAGE, journal::PROVISION_STAGE]
-            .into_iter()
-            .find(|name| {
-                !journal
-                    .stage(name)
-                    .is_some_and(|stage| stage.progress.is_done())
-            });
+        let is_done = |name| journal.stage(name).is_some_and(|it| it.progress.is_done());
+        let stages = [journal::IDENTITY_STAGE, journal::PROVISION_STAGE];
+        let unfinished = stages.into_iter().find(|name| !is_done(name));
         let stage = unfinished.and_then(|name| journal.stage(name));
         let overall = match (unfinished, stage.map(|stage| stage.progress)) {
             (None, _) => OverallState::Done,
@@ -261,6 +248,7 @@ impl NodeStatus {
         };
 
         let identity = journal.identity.as_ref();
+        let steps = journal.stages.iter().flat_map(|stage| &stage.steps);
         Self {
             schema: 1,
             version: env!("CARGO_PKG_VERSION"),
@@ -272,24 +260,11 @@ impl NodeStatus {
             stage: unfinished.map(ToOwned::to_owned),
             step: stage.and_then(current_step),
             error: stage.and_then(|stage| stage.reason.clone()),
-            overdue: None,
-            warnings: collect_warnings(journal),
+            warnings: steps.flat_map(|step| step.warnings.clone()).collect(),
             remedy: remedy_for(overall),
             stages: journal.stages.clone(),
             nic_summary: journal.nic_summary.clone(),
-            vip: None,
-            votes: None,
-            site_maintenance: false,
-            update_problem: None,
-            health: None,
-            agent: None,
-            nodes: Vec::new(),
-            nodes_error: None,
-            guests: None,
-            guests_error: None,
-            status_page_url: None,
-            web_urls: Vec::new(),
-            wan_urls: Vec::new(),
+            ..Self::default()
         }
     }
 
@@ -335,9 +310,7 @@ impl NodeStatus {
     /// This node's name and the state of its setup, for `cias status` and the banner.
     pub(crate) fn headline(&self) -> String {
         let name = self.fqdn.as_deref().unwrap_or("a node without a name");
-        let address = self
-            .address
-            .map_or(String::new(), |address| format!(", {address}"));
+        let address = self.address.map_or_default(|it| format!(", {it}"));
         let step = match &self.step {
             Some(step) if self.state != OverallState::Waiting => {
                 let stage = self.stage.as_deref().unwrap_or("a stage");
@@ -420,24 +393,12 @@ fn waiting_reason(root: &Sysroot, state: OverallState) -> Option<String> {
 }
 
 fn current_step(stage: &StageRecord) -> Option<CurrentStep> {
-    let index = stage
-        .steps
-        .iter()
-        .position(|step| !step.progress.is_done())?;
+    let index = stage.steps.iter().position(|it| !it.progress.is_done())?;
     Some(CurrentStep {
         number: index + 1,
         step_count: stage.steps.len(),
         name: stage.steps[index].name.clone(),
     })
-}
-
-fn collect_warnings(state: &JournalState) -> Vec<String> {
-    state
-        .stages
-        .iter()
-        .flat_map(|stage| &stage.steps)
-        .flat_map(|step| step.warnings.clone())
-        .collect()
 }
 
 fn remedy_for(overall: OverallState) -> Option<String> {

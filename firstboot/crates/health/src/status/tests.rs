@@ -245,12 +245,7 @@ fn the_status_and_the_final_message_show_the_addresses_in_the_wan() {
     let runner = cias_host::runner::HostRunner::unrestricted();
     let system = cias_host::system::System::new(root.clone(), &runner);
     let site = cias_site::installed::load(&root).unwrap();
-    banner::show(
-        &system,
-        Some(&site),
-        &NodeStatus::from_journal(&done, false),
-    )
-    .unwrap();
+    banner::show_after_run(&system, Some(&site), &done, None).unwrap();
 
     for text in [
         root.read_text("/etc/issue").unwrap(),

@@ -63,9 +63,7 @@ impl NodeStatus {
         lines.extend(self.nic_summary.iter().map(|nics| format!("NICs: {nics}")));
         lines.extend(self.vip.iter().map(vip_line));
         lines.extend(self.votes.iter().flat_map(ElectionStatus::lines));
-        lines.extend(crate::status_lines(
-            self.health.as_deref().unwrap_or_default(),
-        ));
+        lines.extend(self.health.as_deref().map_or_default(crate::status_lines));
         lines.extend(self.update_problem.clone());
         if self.site_maintenance {
             lines.push(
@@ -108,7 +106,7 @@ fn stage_line(stage: &StageRecord) -> String {
     let resumed = stage
         .resumed
         .as_ref()
-        .map_or(String::new(), |resumed| format!(", {resumed}"));
+        .map_or_default(|it| format!(", {it}"));
     format!(
         "{}: {} of {} steps done{resumed}",
         stage.name,
@@ -123,6 +121,6 @@ fn vip_line(vip: &VipStatus) -> String {
     let objection = vip
         .objection
         .as_ref()
-        .map_or(String::new(), |reason| format!(": {reason}"));
+        .map_or_default(|it| format!(": {it}"));
     format!("the Master's address {address} is {location}{objection}")
 }

@@ -76,6 +76,12 @@ pub struct MissingVote {
     pub remedy: String,
 }
 
+/// The leader, once its takeover is complete.
+fn serving_master(view: &ElectorView) -> Option<(MachineId, &PeerStatus)> {
+    view.leader()
+        .filter(|(_, leader)| leader.phase == ElectorPhase::Master)
+}
+
 /// The members whose vote is missing. Each of them is one failure less that the site survives.
 pub(crate) fn missing_votes(view: &ElectorView, report: &FailoverReport) -> Vec<MissingVote> {
     let heard_voters = view
@@ -92,10 +98,7 @@ pub(crate) fn missing_votes(view: &ElectorView, report: &FailoverReport) -> Vec<
 fn missing_vote(view: &ElectorView, id: MachineId) -> Option<MissingVote> {
     let voters = &view.voter_set.as_ref()?.voters;
     let should_get_vote = !voters.contains(id) && voters.count() < voter_set::MAX_VOTERS;
-    let master = view
-        .leader()
-        .map(|(_, peer_status)| peer_status)
-        .filter(|peer_status| peer_status.phase == ElectorPhase::Master);
+    let master = serving_master(view).map(|(_, master)| master);
     let heard = view
         .reachable()
         .find(|(other, _)| *other == id)
@@ -186,10 +189,7 @@ fn why_no_successor(view: &ElectorView, master: Option<MachineId>) -> Option<Str
 /// Why there is no Master, or why the present one would have no successor.
 pub(crate) fn failover_warning(view: &ElectorView, report: &FailoverReport) -> Option<String> {
     let voters = &view.voter_set.as_ref()?.voters;
-    let master = view
-        .leader()
-        .filter(|(_, peer_status)| peer_status.phase == ElectorPhase::Master)
-        .map(|(id, _)| id);
+    let master = serving_master(view).map(|(id, _)| id);
     let can_vote =
         |peer_status: &PeerStatus| peer_status.obstacle != Some(CampaignObstacle::CannotSave);
     let others = || {
@@ -235,10 +235,8 @@ pub(crate) fn failover_warning(view: &ElectorView, report: &FailoverReport) -> O
             "no node takes over: {reasons}; `cias switch --help` shows how to choose one"
         ))
     } else {
-        report
-            .takeover_error
-            .as_ref()
-            .map(|why| format!("the last takeover failed: {why}"))
+        let why = report.takeover_error.as_ref()?;
+        Some(format!("the last takeover failed: {why}"))
     }
 }
 
@@ -272,12 +270,8 @@ impl ElectionStatus {
     pub(super) fn from_view(view: &ElectorView, report: &FailoverReport) -> Self {
         let is_reachable = |id| view.reachable().any(|(other, _)| other == id);
         let Some(voter_set) = &view.voter_set else {
-            let unheard = report
-                .members
-                .iter()
-                .flatten()
-                .filter(|id| !is_reachable(**id))
-                .count();
+            let members = report.members.iter().flatten();
+            let unheard = members.filter(|id| !is_reachable(**id)).count();
             let mut warnings = Vec::new();
             if unheard > 0 {
                 warnings.push(format!("no election daemon is heard of {unheard} of the nodes: `cias status` there shows why"));
@@ -288,9 +282,7 @@ impl ElectionStatus {
             };
         };
 
-        let master = view
-            .leader()
-            .filter(|(_, peer_status)| peer_status.phase == ElectorPhase::Master);
+        let master = serving_master(view).map(|(_, master)| master);
         let frozen: Vec<u32> = view.fencing.frozen.iter().copied().collect();
 
         let mut warnings = Vec::new();
@@ -314,17 +306,11 @@ impl ElectionStatus {
         let expected = voters.chain(view.peers.keys().copied());
         Self {
             active: true,
-            master: master.map(|(_, peer_status)| peer_status.name.clone()),
-            term: master
-                .map_or(&view.status, |(_, peer_status)| peer_status)
-                .ballot
-                .term,
-            is_manual: master
-                .is_some_and(|(_, peer_status)| peer_status.priority == MANUAL_SWITCH_PRIORITY),
+            master: master.map(|master| master.name.clone()),
+            term: master.unwrap_or(&view.status).ballot.term,
+            is_manual: master.is_some_and(|master| master.priority == MANUAL_SWITCH_PRIORITY),
             voter_count: voter_set.voters.count(),
-            heard_voters: heard
-                .map(|(_, peer_status)| peer_status.name.clone())
-                .collect(),
+            heard_voters: heard.map(|(_, voter)| voter.name.clone()).collect(),
             unreachable: expected.filter(|id| !is_reachable(*id)).collect(),
             missing: missing_votes(view, report),
             witness: view.witness.map(|address| WitnessStatus {
@@ -375,20 +361,15 @@ None => "votes: none, the founder is the Master until there are two nodes and ea
                 "votes: the witness at {address} {heard}, and has {votes} vote"
             ));
         }
-        for MissingVote {
-            node,
-            reason,
-            remedy,
-            ..
-        } in &self.missing
-        {
-            lines.push(format!("votes: {node} has no vote: {reason}; {remedy}"));
+        for vote in &self.missing {
+            lines.push(format!(
+                "votes: {} has no vote: {}; {}",
+                vote.node, vote.reason, vote.remedy
+            ));
         }
-        lines.extend(
-            self.warnings
-                .iter()
-                .map(|warning| format!("votes: {warning}")),
-        );
+        for warning in &self.warnings {
+            lines.push(format!("votes: {warning}"));
+        }
         lines
     }
 }

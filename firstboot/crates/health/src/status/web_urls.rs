@@ -4,7 +4,7 @@ use std::net::Ipv4Addr;
 
 use cias_cluster::nodes::NodeRow;
 use cias_host::system::Sysroot;
-use cias_master::management_files::{self, network};
+use cias_master::management_files::{LOCAL_INVENTORY_DIR, network};
 use cias_site::{Site, web_console_url};
 
 /// The URLs of the nodes that are online, followed by those in `cias-network.conf`.
@@ -19,31 +19,24 @@ pub(crate) fn read(
     vip: Option<Ipv4Addr>,
     own: Option<Ipv4Addr>,
 ) -> Vec<String> {
-    let online: Vec<Ipv4Addr> = nodes
-        .iter()
-        .filter(|row| row.online)
-        .map(|row| row.address)
-        .collect();
-    let addresses = if online.is_empty() {
-        fallback_addresses(site, vip, own)
-    } else {
-        online
-    };
+    let online = nodes.iter().filter(|row| row.online);
+    let mut addresses: Vec<Ipv4Addr> = online.map(|row| row.address).collect();
+    if addresses.is_empty() {
+        addresses = fallback_addresses(site, vip, own);
+    }
 
     let mut urls: Vec<String> = addresses.into_iter().map(web_console_url).collect();
-    let text = root
-        .read_text(&format!(
-            "{}/{}",
-            management_files::LOCAL_INVENTORY_DIR,
-            network::NETWORK_CONF_NAME
-        ))
-        .unwrap_or_default();
+    let text = root.read_text(&network_conf_path()).unwrap_or_default();
     for url in network::management_pages(&text) {
         if !urls.contains(&url) {
             urls.push(url);
         }
     }
     urls
+}
+
+pub(super) fn network_conf_path() -> String {
+    format!("{LOCAL_INVENTORY_DIR}/{}", network::NETWORK_CONF_NAME)
 }
 
 /// The founder's address, the VIP and this node's address, without duplicates.
@@ -53,11 +46,9 @@ fn fallback_addresses(
     own: Option<Ipv4Addr>,
 ) -> Vec<Ipv4Addr> {
     let founder = site.map(|site| site.network.founder);
+    let vip = site.map(|site| site.network.vip).or(vip);
     let mut addresses = Vec::new();
-    for address in [founder, site.map(|site| site.network.vip).or(vip), own]
-        .into_iter()
-        .flatten()
-    {
+    for address in [founder, vip, own].into_iter().flatten() {
         if !addresses.contains(&address) {
             addresses.push(address);
         }

@@ -69,10 +69,7 @@ pub(super) fn health(
     let count_at = |level| findings.iter().filter(|it| it.level == level).count() as u64;
     let errors = count_at(Level::Error);
     let warnings = count_at(Level::Warning);
-    let busy = nodes
-        .iter()
-        .filter(|node| node.level == Level::Busy)
-        .count() as u64;
+    let busy = nodes.iter().filter(|it| it.level == Level::Busy).count() as u64;
 
     let in_state = |state| promises.iter().filter(move |it| it.state == state);
     let pending: Vec<_> = in_state(PromiseState::Pending)
@@ -90,17 +87,14 @@ pub(super) fn health(
         names => Some(format!("{} nodes are in maintenance", names.len())),
     };
 
-    let verb = |count| if count == 1 { "needs" } else { "need" };
     let (level, mut summary) = if !unreachable.is_empty() {
         (Level::Error, describe_unreachable(&unreachable))
     } else if results.has_failure(RECOVERY_PROBLEM) {
         (Level::Error, "The site waits for a recovery".to_owned())
     } else if errors > 0 {
         let problems = count_of(errors, "problem");
-        (
-            Level::Error,
-            format!("{problems} {} attention", verb(errors)),
-        )
+        let verb = if errors == 1 { "needs" } else { "need" };
+        (Level::Error, format!("{problems} {verb} attention"))
     } else if warnings > 0 {
         let warnings = count_of(warnings, "warning");
         (Level::Warning, format!("Running, with {warnings}"))
@@ -114,10 +108,8 @@ pub(super) fn health(
     } else if let Some(maintenance) = &maintenance {
         (Level::Busy, maintenance.clone())
     } else if !pending.is_empty() {
-        (
-            Level::Busy,
-            format!("Setting up or checking: {}", pending.join(", ")),
-        )
+        let pending = pending.join(", ");
+        (Level::Busy, format!("Setting up or checking: {pending}"))
     } else {
         (Level::Ok, "Everything is fine".to_owned())
     };

@@ -12,8 +12,8 @@ use self::promises::SiteResults;
 use crate::peers::Reports;
 use crate::promises::Promise;
 use crate::readings::{
-    ArrivalsReading, ClusterReading, ConfiguredGuest, ElectionReading, GuestsReading, HeardNode,
-    NodeReading, PageSettings, Published, Reading,
+    ArrivalsReading, ClusterReading, ElectionReading, GuestsReading, HeardNode, NodeReading,
+    PageSettings, Published, Reading,
 };
 use crate::snapshot::{Election, Guest, GuestState, GuestType, SNAPSHOT_SCHEMA, Snapshot, Sources};
 
@@ -40,11 +40,9 @@ fn fresh_value_of<T: Published>(reading: Option<&Reading<T>>) -> Option<&T> {
 
 impl Inputs {
     pub(crate) fn read(root: &Sysroot, reports: Reports) -> Self {
-        let settings = Reading::<PageSettings>::read_last(root);
-        let own = Reading::<NodeReading>::read_last(root);
         Self {
-            settings: settings.map_or_default(|reading| reading.value),
-            own_name: own.map_or_default(|own| own.value.progress.name),
+            settings: PageSettings::last(root).unwrap_or_default(),
+            own_name: NodeReading::last(root).unwrap_or_default().progress.name,
             election: Reading::read_last(root),
             cluster: Reading::read_last(root),
             guests: Reading::read_last(root),
@@ -111,26 +109,17 @@ impl Inputs {
     }
 
     fn guests(&self) -> Vec<Guest> {
-        let Some(GuestsReading(configured)) = value_of(self.guests.as_ref()) else {
-            return Vec::new();
-        };
+        let mut guests = value_of(self.guests.as_ref()).map_or_default(|it| it.0.clone());
         let heard_nodes = self.heard_nodes();
         let backups = value_of(self.reports.backups.as_ref());
         let survival = fresh_value_of(self.reports.survival.as_ref());
 
-        let mut guests = Vec::with_capacity(configured.len());
-        for guest in configured {
+        for guest in &mut guests {
             let heard = heard_nodes.get(guest.node.as_str()).copied();
             let failover = survival.and_then(|survival| survival.0.get(&guest.id));
-            guests.push(Guest {
-                id: guest.id,
-                name: guest.name.clone(),
-                kind: guest.kind,
-                node: guest.node.clone(),
-                state: guest_state(guest, heard, self.fresh_report(&guest.node)),
-                last_backup: backups.and_then(|backups| backups.0.get(&guest.id).copied()),
-                failover: failover.cloned().unwrap_or_default(),
-            });
+            guest.state = guest_state(guest, heard, self.fresh_report(&guest.node));
+            guest.last_backup = backups.and_then(|backups| backups.0.get(&guest.id).copied());
+            guest.failover = failover.cloned().unwrap_or_default();
         }
         guests
     }
@@ -150,7 +139,7 @@ impl Inputs {
 
 /// The heartbeat of the guest's node is newer than its report, but does not name containers.
 fn guest_state(
-    guest: &ConfiguredGuest,
+    guest: &Guest,
     heard: Option<&HeardNode>,
     report: Option<&NodeReading>,
 ) -> GuestState {

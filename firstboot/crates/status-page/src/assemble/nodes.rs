@@ -33,25 +33,36 @@ impl ServerEvidence<'_> {
             None => NodeState::Absent,
         }
     }
+
+    /// Without the server's role, guests, disks and load.
+    fn to_node(&self, name: &str) -> Node {
+        let setup = self.progress.and_then(|progress| progress.setup.clone());
+        let state = self.state(setup.as_ref());
+        Node {
+            name: name.to_owned(),
+            address: self.address,
+            state,
+            level: state.level(),
+            is_member: self.is_member,
+            is_master: false,
+            version: self.progress.map(|progress| progress.version.clone()),
+            setup,
+            guest_count: 0,
+            disks: Vec::new(),
+            load: None,
+        }
+    }
 }
 
 impl Node {
     /// A server of which only its own announcement is known.
     pub fn announced(progress: &ServerProgress) -> Self {
-        let state = ServerEvidence::default().state(progress.setup.as_ref());
-        Self {
-            name: progress.name.clone(),
+        let server = ServerEvidence {
             address: progress.address,
-            state,
-            level: state.level(),
-            is_member: false,
-            is_master: false,
-            version: Some(progress.version.clone()),
-            setup: progress.setup.clone(),
-            guest_count: 0,
-            disks: Vec::new(),
-            load: None,
-        }
+            progress: Some(progress),
+            ..ServerEvidence::default()
+        };
+        server.to_node(&progress.name)
     }
 }
 
@@ -64,26 +75,15 @@ pub(super) fn list(inputs: &Inputs, election: &Election, guests: &[Guest]) -> Ve
 
     let mut nodes = Vec::new();
     for (name, server) in gather_evidence(inputs) {
-        let setup = server.progress.and_then(|progress| progress.setup.clone());
-        let state = server.state(setup.as_ref());
         let report = inputs.reports.nodes.get(name);
         let disks = fresh_value_of(report.and_then(|report| report.disks.as_ref()));
-
+        let reading = inputs.fresh_report(name).filter(|_| server.is_reachable);
         nodes.push(Node {
-            name: name.to_owned(),
-            address: server.address,
-            state,
-            level: state.level(),
-            is_member: server.is_member,
             is_master: election.master.as_deref() == Some(name),
-            version: server.progress.map(|progress| progress.version.clone()),
-            setup,
             guest_count: guest_counts.get(name).copied().unwrap_or(0),
             disks: disks.map_or_default(|disks| disks.0.clone()),
-            load: inputs
-                .fresh_report(name)
-                .filter(|_| server.is_reachable)
-                .and_then(|it| it.load),
+            load: reading.and_then(|reading| reading.load),
+            ..server.to_node(name)
         });
     }
 

@@ -50,16 +50,17 @@ impl<'a> SiteResults<'a> {
         self.fresh.iter().any(|(_, health)| health.covers_site)
     }
 
+    /// Each problem with its node, which is the one that reports it unless it names another.
     fn problems(&self) -> impl Iterator<Item = (&str, Promise, &Problem)> {
-        let reported = self.fresh.iter().flat_map(|(node, health)| {
+        let reported = self.fresh.iter().flat_map(|(reporter, health)| {
             let problems = problems_in(&health.results).into_iter();
-            problems.map(|(promise, problem)| (*node, promise, problem))
+            problems.map(|(promise, problem)| match problem.node.as_str() {
+                "" => (*reporter, promise, problem),
+                node => (node, promise, problem),
+            })
         });
-        reported.chain(
-            self.view
-                .iter()
-                .map(|it| (it.node.as_str(), Promise::Cluster, it)),
-        )
+        let seen = self.view.iter();
+        reported.chain(seen.map(|it| (it.node.as_str(), Promise::Cluster, it)))
     }
 
     pub(super) fn has_failure(&self, name: &str) -> bool {
@@ -101,17 +102,13 @@ impl<'a> SiteResults<'a> {
 
         let mut shown = BTreeSet::new();
         let mut findings = Vec::new();
-        for (reporter, promise, problem) in problems {
+        for (node, promise, problem) in problems {
             // Each node reports that it lacks a Master or quorum.
             let key = match problem.name() {
                 name @ (NO_MASTER_PROBLEM | NO_QUORUM_PROBLEM) => name,
                 _ => &problem.id,
             };
-            let node = if problem.node.is_empty() {
-                reporter
-            } else {
-                &problem.node
-            };
+
             let is_new = shown.insert(key);
             if is_new {
                 findings.push(Finding {
@@ -134,11 +131,6 @@ impl<'a> SiteResults<'a> {
         let mut notes = Vec::new();
         for (node, of, problem) in self.problems() {
             if of == promise && !problem.state.needs_attention() {
-                let node = if problem.node.is_empty() {
-                    node
-                } else {
-                    &problem.node
-                };
                 notes.push(format!("{node}: {}", problem.message));
             }
         }

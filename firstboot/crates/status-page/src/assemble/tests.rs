@@ -1,6 +1,7 @@
 use cias_host::testing::Tree;
 
 use super::*;
+use crate::format::json_name;
 use crate::peers::NodeReport;
 use crate::problem::FindingKind;
 use crate::promises::{HealthReading, ProbeResult, Problem, PromiseState};
@@ -252,7 +253,11 @@ fn announced_servers_are_listed_last_and_a_failed_one_is_a_problem() {
 
     let snapshot = inputs.into_snapshot(0);
 
-    let states: Vec<&str> = snapshot.nodes.iter().map(|it| it.state.as_str()).collect();
+    let states: Vec<_> = snapshot
+        .nodes
+        .iter()
+        .map(|it| json_name(it.state))
+        .collect();
     assert_eq!(states, ["online", "installing", "joining", "failed"]);
     assert_eq!(
         snapshot.findings[0].message,

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use cias_web::{Fields, encode_fields};
 use serde::Serialize;
 
-use crate::format::used_percent;
+use crate::format::{json_name, used_percent};
 use crate::snapshot::{Disk, DiskState, Guest, GuestState, Level, NodeState, Snapshot};
 
 /// The numbers at the top of the overview.
@@ -25,7 +25,7 @@ pub(super) struct Totals {
 
 #[derive(Clone, Serialize)]
 struct StateCount {
-    state: &'static str,
+    state: String,
     level: Level,
     count: usize,
 }
@@ -34,12 +34,12 @@ impl Totals {
     pub(super) fn of(snapshot: &Snapshot) -> Self {
         let Snapshot { nodes, guests, .. } = snapshot;
         let node_states = NodeState::ALL.map(|state| StateCount {
-            state: state.as_str(),
+            state: json_name(state),
             level: state.level(),
             count: nodes.iter().filter(|node| node.state == state).count(),
         });
         let guest_states = GuestState::ALL.map(|state| StateCount {
-            state: state.as_str(),
+            state: json_name(state),
             level: state.level(),
             count: guests.iter().filter(|guest| guest.state == state).count(),
         });
@@ -63,16 +63,14 @@ fn guest_badges(snapshot: &Snapshot, states: &[StateCount]) -> Vec<StateCount> {
     let is_stranded =
         |guest: &&Guest| guest.state == GuestState::Unknown && unreachable.contains(&&guest.node);
     let stranded = StateCount {
-        state: NodeState::Unreachable.as_str(),
+        state: json_name(NodeState::Unreachable),
         level: GuestState::Unknown.level(),
         count: snapshot.guests.iter().filter(is_stranded).count(),
     };
 
     let mut badges = states.to_vec();
-    if let Some(unknown) = badges
-        .iter_mut()
-        .find(|it| it.state == GuestState::Unknown.as_str())
-    {
+    let unknown = json_name(GuestState::Unknown);
+    if let Some(unknown) = badges.iter_mut().find(|it| it.state == unknown) {
         unknown.count -= stranded.count;
     }
     badges.push(stranded);
@@ -80,10 +78,8 @@ fn guest_badges(snapshot: &Snapshot, states: &[StateCount]) -> Vec<StateCount> {
 }
 
 fn unreachable_nodes(snapshot: &Snapshot) -> Vec<&String> {
-    let lost = snapshot
-        .nodes
-        .iter()
-        .filter(|it| it.state == NodeState::Unreachable);
+    let nodes = snapshot.nodes.iter();
+    let lost = nodes.filter(|it| it.state == NodeState::Unreachable);
     lost.map(|node| &node.name).collect()
 }
 
@@ -163,12 +159,8 @@ impl<'a> DiskList<'a> {
                 used_percent: used_percent(disk.size_bytes, disk.free_bytes),
             }));
         }
-        rows.sort_by_key(|row| {
-            (
-                row.disk.state == DiskState::Mounted,
-                Reverse(row.used_percent),
-            )
-        });
+        let is_mounted = |disk: &Disk| disk.state == DiskState::Mounted;
+        rows.sort_by_key(|row| (is_mounted(row.disk), Reverse(row.used_percent)));
 
         let pagination = Pagination::apply(&mut rows, query, limit);
         Self { rows, pagination }
@@ -204,13 +196,13 @@ impl<'a> GuestList<'a> {
 
         let mut rows = Vec::new();
         for guest in &snapshot.guests {
-            let is_wanted = (state.is_empty() || state == guest.state.as_str())
+            let is_wanted = (state.is_empty() || state == json_name(guest.state))
                 && (node.is_empty() || node == guest.node)
                 && (search.is_empty() || matches_search(guest, &lower_case_search));
             if is_wanted {
                 rows.push(GuestRow {
                     guest,
-                    failover: guest.failover.outcome.as_str().replace('-', " "),
+                    failover: json_name(guest.failover.outcome).replace('-', " "),
                     is_node_unreachable: unreachable.contains(&&guest.node),
                     level: guest.state.level(),
                 });

@@ -7,6 +7,7 @@ use serde_json::Value;
 
 use super::*;
 use crate::assemble::Inputs;
+use crate::format::json_name;
 use crate::testing::{example_snapshot, read_docs};
 
 /// Adds the path and the type of each value below `value`, such as `nodes[].name: string`.
@@ -97,8 +98,8 @@ fn the_json_schema_has_each_field_with_its_type() {
 #[test]
 fn a_state_has_one_name_in_the_json_the_metrics_and_the_manual() {
     let manual = read_docs("reference/status-page.md");
-    let nodes = NodeState::ALL.map(|state| (state.as_str(), serde_json::json!(state)));
-    let guests = GuestState::ALL.map(|state| (state.as_str(), serde_json::json!(state)));
+    let nodes = NodeState::ALL.map(|state| (json_name(state), serde_json::json!(state)));
+    let guests = GuestState::ALL.map(|state| (json_name(state), serde_json::json!(state)));
 
     for (name, in_json) in nodes.into_iter().chain(guests) {
         assert_eq!(in_json, name);

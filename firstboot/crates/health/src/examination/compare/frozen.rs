@@ -38,17 +38,15 @@ pub(super) fn frozen_pmxcfs_finding(
     }
 
     if report.has_corosync_ended {
-        let ended = match quorate {
-            Some(_) => finding(
-                FindingKind::PmxcfsBehind,
-                &format!(
-                    "{daemon} has ended there, so that its /etc/pve takes no writes and falls behind"
-                ),
-            ),
-            None => finding(
-                FindingKind::NoQuorum,
-                &format!("no quorum: {daemon} has ended there, so that its vote is missing"),
-            ),
+        let ended = if quorate.is_some() {
+            let message = format!(
+                "{daemon} has ended there, so that its /etc/pve takes no writes and falls behind"
+            );
+            finding(FindingKind::PmxcfsBehind, &message)
+        } else {
+            let message =
+                format!("no quorum: {daemon} has ended there, so that its vote is missing");
+            finding(FindingKind::NoQuorum, &message)
         };
         return Some(ended.with_fix(Fix::StartCorosync));
     }
@@ -72,8 +70,7 @@ pub(super) fn frozen_pmxcfs_finding(
     Some(finding(FindingKind::PmxcfsBehind, &message).with_fix(Fix::Restart))
 }
 
-/// A node that `node` claims to have quorum with, and that sees `node` offline. That is the only
-/// sign of a frozen pmxcfs on a node of version 0.1, which tests no write.
+/// A node that `node` claims to have quorum with, and that sees `node` offline.
 pub(super) fn contradicted_by<'a>(
     (examined, report): &ReportingNode,
     all: &[ReportingNode<'a>],
@@ -135,14 +132,11 @@ fn obstacle_to_start(
         return Some(doubt);
     }
 
-    let own: Vec<&Problem> = findings
-        .iter()
-        .filter(|finding| finding.node == me)
-        .collect();
-    if own.iter().any(|finding| calls_for_start(finding)) {
+    let mut own = findings.iter().filter(|finding| finding.node == me);
+    if own.clone().any(calls_for_start) {
         return None;
     }
-    Some(match own.first() {
+    Some(match own.next() {
         Some(cause) => cause.message.clone(),
         None => "the doctor finds no need".to_owned(),
     })

@@ -1,26 +1,19 @@
 //! Receives the announcements of servers that are being installed or are joining.
 
-use std::time::Duration;
-
 use anyhow::Result;
 use cias_election::founder::MachineId;
 use cias_host::system::Sysroot;
 use cias_site::{STATUS_PAGE_PORT, Site};
 use cias_status_page::announcement::AnnouncementListener;
-use cias_status_page::readings::{ArrivalsReading, ClusterReading, LedgerNode, Reading};
-
-use super::Source;
+use cias_status_page::readings::{ArrivalsReading, ClusterReading, LedgerNode, Published, Reading};
 
 #[derive(Default)]
 pub(super) struct ArrivalListener {
     listener: Option<AnnouncementListener>,
 }
 
-impl Source for ArrivalListener {
-    const SUBJECT: &'static str = "arriving servers";
-    const INTERVAL: Duration = Duration::from_secs(1);
-
-    fn collect(&mut self, root: &Sysroot, site: &Site) -> Result<()> {
+impl ArrivalListener {
+    pub(super) fn collect(&mut self, root: &Sysroot, site: &Site) -> Result<()> {
         let listener = match &mut self.listener {
             Some(listener) => listener,
             None => self
@@ -34,8 +27,7 @@ impl Source for ArrivalListener {
             return Ok(());
         }
 
-        let cluster = Reading::<ClusterReading>::read_last(root);
-        let ledger = cluster.map_or_default(|it| it.value.nodes);
+        let ledger = ClusterReading::last(root).unwrap_or_default().nodes;
         let mut servers = Vec::new();
         for (mac, progress) in listener.servers() {
             let mut progress = progress.clone();

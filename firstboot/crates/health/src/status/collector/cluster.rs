@@ -2,7 +2,6 @@
 //! causes no traffic.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use anyhow::{Context, Result};
 use cias_cluster::{last_cluster, ledger_store};
@@ -14,48 +13,37 @@ use cias_platform::guests::list::{GuestList, ListedGuest};
 use cias_platform::guests::settings::GuestSettings;
 use cias_site::Site;
 use cias_state::pause;
-use cias_status_page::readings::{
-    ClusterReading, ConfiguredGuest, GuestsReading, LedgerNode, Reading,
-};
-use cias_status_page::snapshot::GuestType;
-
-use super::Source;
+use cias_status_page::readings::{ClusterReading, GuestsReading, LedgerNode, Reading};
+use cias_status_page::snapshot::{Guest, GuestType};
 
 /// A join and a rebuild unmount `/etc/pve`, which an open file could hinder.
 fn may_read_pmxcfs(root: &Sysroot) -> bool {
     last_cluster::read(root).is_some() && pause::ensure_not_paused(root).is_ok()
 }
 
-pub(super) struct ClusterNodes;
-
-impl Source for ClusterNodes {
-    const SUBJECT: &'static str = "the cluster's nodes";
-    const INTERVAL: Duration = Duration::from_secs(3);
-
-    fn collect(&mut self, root: &Sysroot, site: &Site) -> Result<()> {
-        if !may_read_pmxcfs(root) {
-            return Ok(());
-        }
-        let ledger = ledger_store::read(root)?;
-        let members = Members::read(root)?.context("pmxcfs has stopped")?;
-
-        let mut nodes = Vec::new();
-        for entry in ledger
-            .entries()
-            .filter(|it| it.state != LedgerState::Retired)
-        {
-            nodes.push(LedgerNode {
-                name: entry.identity.name.clone(),
-                machine_id: entry.machine.to_string(),
-                address: entry.identity.address,
-                is_member: entry.state == LedgerState::Member,
-                is_online: members.is_online(&entry.identity.name),
-            });
-        }
-
-        let has_quorum = members.is_quorate_in(&site.site.cluster_name);
-        Reading::now(ClusterReading { has_quorum, nodes }).publish(root)
+pub(super) fn collect_nodes(root: &Sysroot, site: &Site) -> Result<()> {
+    if !may_read_pmxcfs(root) {
+        return Ok(());
     }
+    let ledger = ledger_store::read(root)?;
+    let members = Members::read(root)?.context("pmxcfs has stopped")?;
+
+    let mut nodes = Vec::new();
+    for entry in ledger.entries() {
+        if entry.state == LedgerState::Retired {
+            continue;
+        }
+        nodes.push(LedgerNode {
+            name: entry.identity.name.clone(),
+            machine_id: entry.machine.to_string(),
+            address: entry.identity.address,
+            is_member: entry.state == LedgerState::Member,
+            is_online: members.is_online(&entry.identity.name),
+        });
+    }
+
+    let has_quorum = members.is_quorate_in(&site.site.cluster_name);
+    Reading::now(ClusterReading { has_quorum, nodes }).publish(root)
 }
 
 #[derive(Default)]
@@ -64,11 +52,8 @@ pub(super) struct ClusterGuests {
     names: BTreeMap<u32, (u64, String)>,
 }
 
-impl Source for ClusterGuests {
-    const SUBJECT: &'static str = "the cluster's guests";
-    const INTERVAL: Duration = Duration::from_secs(5);
-
-    fn collect(&mut self, root: &Sysroot, _: &Site) -> Result<()> {
+impl ClusterGuests {
+    pub(super) fn collect(&mut self, root: &Sysroot, _: &Site) -> Result<()> {
         if !may_read_pmxcfs(root) {
             return Ok(());
         }
@@ -78,7 +63,7 @@ impl Source for ClusterGuests {
 
         let mut guests = Vec::new();
         for (id, guest) in listed {
-            guests.push(ConfiguredGuest {
+            guests.push(Guest {
                 id,
                 name: self.name_of(root, id, &guest),
                 kind: match guest.kind() {
@@ -86,13 +71,12 @@ impl Source for ClusterGuests {
                     GuestKind::OpenVz | GuestKind::Lxc => GuestType::Container,
                 },
                 node: guest.node,
+                ..Guest::default()
             });
         }
         Reading::now(GuestsReading(guests)).publish(root)
     }
-}
 
-impl ClusterGuests {
     /// Empty while the configuration cannot be read, as when the guest has just moved.
     fn name_of(&mut self, root: &Sysroot, id: u32, guest: &ListedGuest) -> String {
         if let Some((_, name)) = self.names.get(&id) {

@@ -1,7 +1,5 @@
 //! The size and free space of this node's own file systems.
 
-use std::time::Duration;
-
 use anyhow::Result;
 use cias_host::mounts::{self, Mount};
 use cias_host::system::Sysroot;
@@ -11,41 +9,31 @@ use cias_status_page::readings::{DisksReading, Reading};
 use cias_status_page::snapshot::{Disk, DiskState};
 use cias_storage::disks;
 use cias_storage::moosefs::disk_faults::{self, DiskFault};
-use nix::sys::statvfs::statvfs;
 
-use super::{Source, has_finished_setup};
+use super::has_finished_setup;
+use crate::probes::disks::{SYSTEM_MOUNT_POINTS, mount_at};
+use crate::probes::space::SpaceUsage;
 
-/// The file systems that Proxmox VE puts on the system disk.
-const SYSTEM_MOUNT_POINTS: [&str; 2] = ["/", "/var/lib/vz"];
-
-pub(super) struct LocalDisks;
-
-impl Source for LocalDisks {
-    const SUBJECT: &'static str = "the disks";
-    const INTERVAL: Duration = Duration::from_secs(15);
-
-    fn collect(&mut self, root: &Sysroot, _: &Site) -> Result<()> {
-        // The doctor reports a chunkserver that does not answer.
-        let faults = journal::read_identity(root)
-            .and_then(|identity| disk_faults::query(root, identity.address))
-            .unwrap_or_default();
-        Reading::now(DisksReading(measure_all(root, &faults)?)).publish(root)
-    }
+pub(super) fn collect(root: &Sysroot, _: &Site) -> Result<()> {
+    // The doctor reports a chunkserver that does not answer.
+    let faults = journal::read_identity(root)
+        .and_then(|identity| disk_faults::query(root, identity.address))
+        .unwrap_or_default();
+    Reading::now(DisksReading(measure_all(root, &faults)?)).publish(root)
 }
 
 fn measure_all(root: &Sysroot, faults: &[DiskFault]) -> Result<Vec<Disk>> {
     let mounts = mounts::all(root);
-    let mount_at = |point: &str| mounts.iter().rfind(|mount| mount.point == point);
 
     let mut found = Vec::new();
-    for mount in SYSTEM_MOUNT_POINTS.into_iter().filter_map(mount_at) {
-        found.push(measure(root, &mount.point, Some(mount)));
+    for point in SYSTEM_MOUNT_POINTS {
+        found.extend(mount_at(&mounts, point).map(|mount| measure(root, point, Some(mount))));
     }
 
     // A disk that the boot is about to mount would stay missing until the next reading.
     let is_booting = !has_finished_setup(root);
     for point in disks::data_mount_points(root)? {
-        let mount = mount_at(&point);
+        let mount = mount_at(&mounts, &point);
         if mount.is_some() || !is_booting {
             // A disk that is out of service counts as missing: earlier releases know no other state.
             let is_in_service = faults.iter().all(|fault| fault.mount_point != point);
@@ -56,8 +44,7 @@ fn measure_all(root: &Sysroot, faults: &[DiskFault]) -> Result<Vec<Disk>> {
     Ok(found)
 }
 
-/// As in `df`, what is reserved for root counts as neither used nor free. A file system that cannot
-/// be measured counts as missing.
+/// A file system that cannot be measured counts as missing.
 fn measure(root: &Sysroot, mount_point: &str, mount: Option<&Mount>) -> Disk {
     let mut disk = Disk {
         mount_point: mount_point.to_owned(),
@@ -67,11 +54,10 @@ fn measure(root: &Sysroot, mount_point: &str, mount: Option<&Mount>) -> Disk {
     };
 
     if let Some(mount) = mount
-        && let Ok(space) = statvfs(&root.path(mount_point))
+        && let Ok(space) = SpaceUsage::measure(root, mount_point)
     {
-        let used_blocks = space.blocks().saturating_sub(space.blocks_free());
-        disk.free_bytes = space.blocks_available() * space.fragment_size();
-        disk.size_bytes = used_blocks * space.fragment_size() + disk.free_bytes;
+        disk.free_bytes = space.free_bytes;
+        disk.size_bytes = space.used_bytes + space.free_bytes;
         disk.state = if mount.is_read_only {
             DiskState::ReadOnly
         } else {

@@ -1,7 +1,6 @@
 //! The election as this node's daemon sees it. The Master also records when nodes come and go.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use anyhow::Result;
 use cias_cluster::voting::view::{ElectorView, FailoverReport};
@@ -13,7 +12,6 @@ use cias_state::events;
 use cias_status_page::readings::{ElectionReading, HeardNode, Reading};
 use cias_status_page::snapshot::{Election, Level, Witness};
 
-use super::Source;
 use crate::status::votes::ElectionStatus;
 
 #[derive(Default)]
@@ -22,11 +20,8 @@ pub(super) struct ElectionWatcher {
     on_timeline: BTreeMap<String, bool>,
 }
 
-impl Source for ElectionWatcher {
-    const SUBJECT: &'static str = "the election";
-    const INTERVAL: Duration = Duration::from_secs(1);
-
-    fn collect(&mut self, root: &Sysroot, site: &Site) -> Result<()> {
+impl ElectionWatcher {
+    pub(super) fn collect(&mut self, root: &Sysroot, site: &Site) -> Result<()> {
         let view = ElectorView::read_fresh(root);
         let status = match &view {
             Some(view) => ElectionStatus::from_view(view, &FailoverReport::read_last(root)),
@@ -42,9 +37,7 @@ impl Source for ElectionWatcher {
 
         Reading::now(ElectionReading { election, nodes }).publish(root)
     }
-}
 
-impl ElectionWatcher {
     /// Only the Master records a change. What happens while there is none is left to the next one.
     fn update_timeline(&mut self, root: &Sysroot, nodes: &[HeardNode], is_master: bool) {
         for node in nodes {
@@ -57,10 +50,8 @@ impl ElectionWatcher {
                 } else {
                     (Level::Warning, "is no longer heard")
                 };
-                events::record(
-                    root,
-                    &events::new_event(level, format!("{} {change}", node.name)),
-                );
+                let event = events::new_event(level, format!("{} {change}", node.name));
+                events::record(root, &event);
             }
         }
     }

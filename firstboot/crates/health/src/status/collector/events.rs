@@ -8,11 +8,9 @@ use cias_host::system::Sysroot;
 use cias_platform::json_file::{JsonFile, Lenient};
 use cias_site::Site;
 use cias_state::events::EVENT_SPOOL_DIR;
-use cias_status_page::readings::{EventsReading, Reading};
+use cias_status_page::readings::{EventsReading, Published, Reading};
 use cias_status_page::snapshot::{Event, Level};
 use cias_status_page::timeline::merge_events;
-
-use super::Source;
 
 static EVENTS_FILE: JsonFile<Vec<Event>, Lenient> =
     JsonFile::local("/var/lib/cias/events.json", 0o600);
@@ -28,18 +26,13 @@ pub(super) struct EventLog {
     saved_at: Option<Instant>,
 }
 
-impl Source for EventLog {
-    const SUBJECT: &'static str = "the events";
-    const INTERVAL: Duration = Duration::from_secs(1);
-
-    fn collect(&mut self, root: &Sysroot, _: &Site) -> Result<()> {
+impl EventLog {
+    pub(super) fn collect(&mut self, root: &Sysroot, _: &Site) -> Result<()> {
         // The page comes first, because a full or broken disk may be what the events are about.
         self.publish_new_events(root)?;
         self.save_if_due(root)
     }
-}
 
-impl EventLog {
     fn publish_new_events(&mut self, root: &Sysroot) -> Result<()> {
         let mut names = root.list_dir(EVENT_SPOOL_DIR);
         // A file that is still being written has a name that begins with a dot.
@@ -52,14 +45,9 @@ impl EventLog {
             Some(events) => events,
             None => self.read_earlier_events(root),
         };
-        let paths: Vec<_> = names
-            .iter()
-            .map(|name| format!("{EVENT_SPOOL_DIR}/{name}"))
-            .collect();
-        for event in paths
-            .iter()
-            .filter_map(|path| root.read_json::<Event>(path))
-        {
+        let path_of = |name| format!("{EVENT_SPOOL_DIR}/{name}");
+        let paths: Vec<String> = names.iter().map(path_of).collect();
+        for event in paths.iter().filter_map(|it| root.read_json::<Event>(it)) {
             // A takeover that is under way needs the disk itself.
             self.has_unsaved_events |= event.level != Level::Busy;
             merge_events(&mut events, [event]);
@@ -77,8 +65,8 @@ impl EventLog {
     fn read_earlier_events(&mut self, root: &Sysroot) -> Vec<Event> {
         let saved = EVENTS_FILE.read_or_default(root);
         let mut events = saved.clone();
-        if let Some(published) = Reading::<EventsReading>::read_last(root) {
-            merge_events(&mut events, published.value.0);
+        if let Some(EventsReading(published)) = EventsReading::last(root) {
+            merge_events(&mut events, published);
         }
 
         self.has_unsaved_events = events != saved;

@@ -22,10 +22,11 @@ use cias_host::system::Sysroot;
 use cias_host::{clock, startup};
 use cias_site::Site;
 use cias_state::repeated_error::RepeatedError;
-use cias_status_page::readings::{NodeReading, Reading, VIEWED_MARKER};
+use cias_status_page::readings::{NodeReading, Published, VIEWED_MARKER};
 
 use self::settings::SiteLoader;
-use super::page::{PageProcess, SETTINGS_POLL_INTERVAL};
+use super::announcement::ANNOUNCEMENT_SECONDS;
+use super::page::{self, SETTINGS_POLL_INTERVAL};
 use crate::monitor::HealthMonitor;
 
 /// A pause lasts this many times the processor time of the reading before it, so that a large
@@ -38,44 +39,34 @@ const MAX_SLOWDOWN: u32 = 3;
 /// How long after the server's last sign of a viewer the page counts as watched.
 const VIEW_LIFETIME: Duration = Duration::from_secs(30);
 
-/// Something that the collector reads again and again.
-trait Source: Send + 'static {
-    /// Names the source in the log.
-    const SUBJECT: &'static str;
-    /// The shortest pause between two readings.
-    const INTERVAL: Duration;
-
-    fn collect(&mut self, root: &Sysroot, site: &Site) -> Result<()>;
-}
-
-/// The site while its status page is enabled.
-type EnabledSite = Arc<Mutex<Option<Arc<Site>>>>;
-
 /// Collects until the program is replaced.
 pub fn run(root: &Sysroot) -> Result<()> {
-    let _process = PageProcess::start(root, "status-collector")?;
+    let _process = page::start_process(root, "status-collector")?;
     let mut loader = SiteLoader::default();
     let mut errors = RepeatedError::default();
-    let site = EnabledSite::default();
+    let sources = Sources {
+        root: root.clone(),
+        site: Arc::default(),
+    };
     let monitor = HealthMonitor::start(root);
     let mut monitor_errors = RepeatedError::default();
     let mut follow_site = || {
         // A site file may be missing, or in the middle of an edit. The agent reports that.
         errors.observe_expected(&loader.reload_and_publish(root));
-        *site.lock().unwrap_or_else(PoisonError::into_inner) = loader.enabled_site();
+        *sources.site.lock().unwrap_or_else(PoisonError::into_inner) = loader.enabled_site();
         monitor_errors.observe_expected(&monitor.follow_node(loader.site()));
     };
     follow_site();
 
-    spawn(root, &site, node::ThisNode::default());
-    spawn(root, &site, election::ElectionWatcher::default());
-    spawn(root, &site, events::EventLog::default());
-    spawn(root, &site, arrivals::ArrivalListener::default());
-    spawn(root, &site, disks::LocalDisks);
-    spawn(root, &site, cluster::ClusterNodes);
-    spawn(root, &site, cluster::ClusterGuests::default());
-    spawn(root, &site, storage::MetadataServer);
-    spawn(root, &site, storage::Backups::default());
+    sources.spawn_with("this node", ANNOUNCEMENT_SECONDS, node::ThisNode::collect);
+    sources.spawn_with("the election", 1, election::ElectionWatcher::collect);
+    sources.spawn_with("the events", 1, events::EventLog::collect);
+    sources.spawn_with("arriving servers", 1, arrivals::ArrivalListener::collect);
+    sources.spawn("the disks", 15, disks::collect);
+    sources.spawn("the cluster's nodes", 3, cluster::collect_nodes);
+    sources.spawn_with("the cluster's guests", 5, cluster::ClusterGuests::collect);
+    sources.spawn("MooseFS", 5, storage::collect_moosefs);
+    sources.spawn_with("the backups", 5, storage::Backups::collect);
 
     while !startup::is_executable_replaced() {
         std::thread::sleep(SETTINGS_POLL_INTERVAL);
@@ -84,27 +75,55 @@ pub fn run(root: &Sysroot) -> Result<()> {
     Ok(())
 }
 
-/// Reads `source` in a thread that ends with the process.
-fn spawn<S: Source>(root: &Sysroot, site: &EnabledSite, mut source: S) {
-    let root = root.clone();
-    let site = Arc::clone(site);
-    std::thread::spawn(move || {
-        let mut errors = RepeatedError::default();
-        loop {
-            let cpu_time_before = clock::thread_cpu_time();
-            let current_site = site.lock().unwrap_or_else(PoisonError::into_inner).clone();
-            let result = current_site.map_or(Ok(()), |site| source.collect(&root, &site));
-            // Sources fail whenever a node boots or the Master moves, and the page says so. A
-            // success may be a skipped turn, so it does not make the last error new again.
-            if result.is_err() {
-                errors.observe_expected(&result.context(S::SUBJECT));
-            }
+/// What the collector reads again and again.
+struct Sources {
+    root: Sysroot,
+    /// `None` unless the site's status page is enabled.
+    site: Arc<Mutex<Option<Arc<Site>>>>,
+}
 
-            let work = clock::thread_cpu_time().saturating_sub(cpu_time_before);
-            let pause = work * PAUSE_TO_WORK_RATIO;
-            std::thread::sleep(pause.clamp(S::INTERVAL, S::INTERVAL * MAX_SLOWDOWN));
-        }
-    });
+impl Sources {
+    /// Like [`Self::spawn`], for a source that remembers something between its readings.
+    fn spawn_with<State: Default + Send + 'static>(
+        &self,
+        subject: &'static str,
+        interval_seconds: u64,
+        collect: fn(&mut State, &Sysroot, &Site) -> Result<()>,
+    ) {
+        let mut state = State::default();
+        let collect = move |root: &Sysroot, site: &Site| collect(&mut state, root, site);
+        self.spawn(subject, interval_seconds, collect);
+    }
+
+    /// Reads a source in a thread that ends with the process. `subject` names it in the log, and
+    /// `interval_seconds` is the shortest pause between two readings.
+    fn spawn(
+        &self,
+        subject: &'static str,
+        interval_seconds: u64,
+        mut collect: impl FnMut(&Sysroot, &Site) -> Result<()> + Send + 'static,
+    ) {
+        let root = self.root.clone();
+        let site = Arc::clone(&self.site);
+        let interval = Duration::from_secs(interval_seconds);
+        std::thread::spawn(move || {
+            let mut errors = RepeatedError::default();
+            loop {
+                let cpu_time_before = clock::thread_cpu_time();
+                let current_site = site.lock().unwrap_or_else(PoisonError::into_inner).clone();
+                let result = current_site.map_or(Ok(()), |site| collect(&root, &site));
+                // Sources fail whenever a node boots or the Master moves, and the page says so. A
+                // success may be a skipped turn, so it does not make the last error new again.
+                if result.is_err() {
+                    errors.observe_expected(&result.context(subject));
+                }
+
+                let work = clock::thread_cpu_time().saturating_sub(cpu_time_before);
+                let pause = work * PAUSE_TO_WORK_RATIO;
+                std::thread::sleep(pause.clamp(interval, interval * MAX_SLOWDOWN));
+            }
+        });
+    }
 }
 
 /// Is this node the Master, and not busy with its own setup?
@@ -119,10 +138,9 @@ fn has_finished_setup(root: &Sysroot) -> bool {
 
 /// This node's last reading, unless that is stale or its steps are running.
 fn read_settled_node(root: &Sysroot) -> Option<NodeReading> {
-    let reading = Reading::<NodeReading>::read_last(root).filter(Reading::is_fresh)?;
-    let setup = reading.value.progress.setup.as_ref();
-    let is_settled = setup.is_none_or(|setup| setup.has_failed);
-    is_settled.then_some(reading.value)
+    let node = NodeReading::fresh(root)?;
+    let setup = node.progress.setup.as_ref();
+    setup.is_none_or(|it| it.has_failed).then_some(node)
 }
 
 /// Notices whether somebody watches the page of any node. Only changes of the marker's time count,

@@ -1,7 +1,5 @@
 //! This server's progress, role and running guests. Until it has joined, it announces its progress.
 
-use std::time::Duration;
-
 use anyhow::Result;
 use cias_cluster::last_cluster;
 use cias_host::interfaces;
@@ -11,17 +9,15 @@ use cias_platform::guests::{GuestKind, local};
 use cias_platform::programs::quiet_runner;
 use cias_site::Site;
 use cias_state::agent::{AGENT_STATE_FILE, AgentState};
-use cias_state::journal::{self, JournalState};
+use cias_state::journal::{self, JournalState, PROVISION_STAGE};
 use cias_state::role::MasterRole;
 use cias_state::runtime::{self, RuntimeStatus};
 use cias_status_page::announcement::Announcement;
 use cias_status_page::readings::{NodeReading, Reading, ServerProgress};
 use cias_status_page::snapshot::{Setup, SetupStep};
 
-use super::Source;
 use super::load::LoadMeter;
-use crate::status::announcement::{self, ANNOUNCEMENT_INTERVAL};
-use crate::status::{NodeStatus, OverallState, is_journal_locked, waiting_reason};
+use crate::status::{NodeStatus, OverallState, announcement, is_journal_locked, waiting_reason};
 
 #[derive(Default)]
 pub(super) struct ThisNode {
@@ -29,11 +25,8 @@ pub(super) struct ThisNode {
     load: LoadMeter,
 }
 
-impl Source for ThisNode {
-    const SUBJECT: &'static str = "this node";
-    const INTERVAL: Duration = ANNOUNCEMENT_INTERVAL;
-
-    fn collect(&mut self, root: &Sysroot, site: &Site) -> Result<()> {
+impl ThisNode {
+    pub(super) fn collect(&mut self, root: &Sysroot, site: &Site) -> Result<()> {
         let journal = journal::read(root)?.unwrap_or_default();
         let mut progress = read_progress(root, &journal)?;
         if progress.name.is_empty() {
@@ -59,9 +52,7 @@ impl Source for ThisNode {
         }
         Ok(())
     }
-}
 
-impl ThisNode {
     fn lowest_mac(&mut self, root: &Sysroot, site: &Site) -> Result<String> {
         if let Some(mac) = &self.lowest_mac {
             return Ok(mac.clone());
@@ -110,9 +101,7 @@ fn describe_setup(status: NodeStatus, agent: &RuntimeStatus, waiting_for: Option
     }
 
     Setup {
-        stage: status
-            .stage
-            .unwrap_or_else(|| journal::PROVISION_STAGE.to_owned()),
+        stage: status.stage.unwrap_or_else(|| PROVISION_STAGE.to_owned()),
         step: status.step.map(|step| SetupStep {
             number: step.number,
             count: step.step_count,

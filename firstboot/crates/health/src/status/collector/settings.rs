@@ -8,7 +8,7 @@ use cias_cluster::peers::{self, PEERS_FILE};
 use cias_gateway::numbers::ADMIN_PAGE_PORT;
 use cias_host::files;
 use cias_host::system::Sysroot;
-use cias_master::management_files::{LOCAL_INVENTORY_DIR, network, wan};
+use cias_master::management_files::{network, wan};
 use cias_site::gateway::GatewayKind;
 use cias_site::{Network, Site, installed, web_console_url};
 use cias_state::events::EVENT_SPOOL_DIR;
@@ -20,6 +20,7 @@ use cias_status_page::token::PageToken;
 use cias_storage::moosefs::web;
 
 use crate::status::page;
+use crate::status::web_urls::network_conf_path;
 
 /// A file's inode and time of change, which each write and each `chmod` alter.
 type FileVersion = Option<(u64, i64, i64)>;
@@ -128,8 +129,4 @@ fn gateway_url(root: &Sysroot, site: &Site) -> Option<String> {
     } else {
         format!("https://{address}/")
     })
-}
-
-fn network_conf_path() -> String {
-    format!("{LOCAL_INVENTORY_DIR}/{}", network::NETWORK_CONF_NAME)
 }

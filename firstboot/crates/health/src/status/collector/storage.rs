@@ -1,14 +1,13 @@
 //! `MooseFS` and the guests' backups. Only the Master reads them, and the other nodes ask it.
 
 use std::collections::BTreeMap;
-use std::io::ErrorKind;
 use std::path::Path;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use cias_guests::restore::archive;
 use cias_host::system::{Sysroot, System};
-use cias_host::{clock, logging, mounts};
+use cias_host::{logging, mounts};
 use cias_platform::backup_server::PBS_TYPE;
 use cias_platform::guests::local::is_moosefs_storage;
 use cias_platform::guests::volume::VolumeLocation;
@@ -17,7 +16,7 @@ use cias_platform::programs::quiet_runner;
 use cias_site::Site;
 use cias_state::journal;
 use cias_state::shared_storage::SharedStorage;
-use cias_status_page::readings::{BackupsReading, Reading};
+use cias_status_page::readings::{BackupsReading, Published, Reading};
 use cias_status_page::snapshot::Storage;
 use cias_storage::backup::archive_names;
 use cias_storage::backup::stop_mode::enabled_jobs;
@@ -25,46 +24,39 @@ use cias_storage::moosefs::chunks::MetadataClient;
 use cias_storage::moosefs::daemon::services_were_stopped;
 use cias_storage::moosefs::full;
 
-use super::{Source, ViewerWatch, is_serving_master};
+use super::{ViewerWatch, is_serving_master};
 use crate::cache::{self, IDLE_MAX_AGE};
-use crate::probes::backups::local_backups;
+use crate::probes::backups::{local_backups, seconds_of};
 
 const VIEWED_BACKUPS_INTERVAL: Duration = Duration::from_mins(1);
 
 const MOUNT_RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
-pub(super) struct MetadataServer;
-
-impl Source for MetadataServer {
-    const SUBJECT: &'static str = "MooseFS";
-    const INTERVAL: Duration = Duration::from_secs(5);
-
-    fn collect(&mut self, root: &Sysroot, site: &Site) -> Result<()> {
-        if !is_serving_master(root) || !SharedStorage::of(root, site).has_moosefs() {
-            return Ok(());
-        }
-        let server = MetadataClient::at_vip(root, site)?;
-        let chunkservers = server.usage()?;
-        let chunks = server.chunk_matrix(true)?;
-
-        let in_service = chunkservers
-            .iter()
-            .filter(|it| it.is_connected && it.size > 0);
-        let usable_bytes = full::usable_bytes(in_service.map(|it| it.free), site.moosefs.goal);
-        let mut storage = Storage {
-            usable_bytes: Some(usable_bytes),
-            chunkservers: chunkservers.len(),
-            undergoal_chunks: chunks.under_replicated(usize::MAX),
-            missing_chunks: chunks.missing(),
-            ..Storage::default()
-        };
-        for chunkserver in chunkservers.iter().filter(|it| it.is_connected) {
-            storage.chunkservers_connected += 1;
-            storage.size_bytes += chunkserver.size;
-            storage.free_bytes += chunkserver.free;
-        }
-        Reading::now(storage).publish(root)
+pub(super) fn collect_moosefs(root: &Sysroot, site: &Site) -> Result<()> {
+    if !is_serving_master(root) || !SharedStorage::of(root, site).has_moosefs() {
+        return Ok(());
     }
+    let server = MetadataClient::at_vip(root, site)?;
+    let chunkservers = server.usage()?;
+    let chunks = server.chunk_matrix(true)?;
+
+    let in_service = chunkservers
+        .iter()
+        .filter(|it| it.is_connected && it.size > 0);
+    let usable_bytes = full::usable_bytes(in_service.map(|it| it.free), site.moosefs.goal);
+    let mut storage = Storage {
+        usable_bytes: Some(usable_bytes),
+        chunkservers: chunkservers.len(),
+        undergoal_chunks: chunks.under_replicated(usize::MAX),
+        missing_chunks: chunks.missing(),
+        ..Storage::default()
+    };
+    for chunkserver in chunkservers.iter().filter(|it| it.is_connected) {
+        storage.chunkservers_connected += 1;
+        storage.size_bytes += chunkserver.size;
+        storage.free_bytes += chunkserver.free;
+    }
+    Reading::now(storage).publish(root)
 }
 
 #[derive(Default)]
@@ -73,11 +65,8 @@ pub(super) struct Backups {
     listed_at: Option<Instant>,
 }
 
-impl Source for Backups {
-    const SUBJECT: &'static str = "the backups";
-    const INTERVAL: Duration = Duration::from_secs(5);
-
-    fn collect(&mut self, root: &Sysroot, _: &Site) -> Result<()> {
+impl Backups {
+    pub(super) fn collect(&mut self, root: &Sysroot, _: &Site) -> Result<()> {
         let is_viewed = self.viewers.poll_is_viewed(root);
         let interval = if is_viewed {
             VIEWED_BACKUPS_INTERVAL
@@ -102,14 +91,13 @@ impl Source for Backups {
                     return Err(error);
                 }
                 // A storage without a job may be off for weeks, and still has its backups.
-                let last = Reading::<BackupsReading>::read_last(root).map(|it| it.value);
-                for (id, time) in last.unwrap_or_default().0 {
-                    note_backup(&mut newest, id, clock::from_unix(time));
+                for (id, time) in BackupsReading::last(root).unwrap_or_default().0 {
+                    note_backup(&mut newest, id, time);
                 }
             }
         }
         for (id, time) in local_backups(root)? {
-            note_backup(&mut newest, id, clock::from_unix(time));
+            note_backup(&mut newest, id, time);
         }
         Reading::now(BackupsReading(newest)).publish(root)
     }
@@ -127,7 +115,7 @@ fn add_storage(
         let runner = quiet_runner();
         let system = System::new(root.clone(), &runner);
         for backup in cache::server_backups(&system, name, max_age)?.iter() {
-            note_backup(newest, backup.guest, backup.time);
+            note_backup(newest, backup.guest, seconds_of(backup.time));
         }
     }
 
@@ -143,11 +131,7 @@ fn add_storage(
     Ok(())
 }
 
-fn note_backup(newest: &mut BTreeMap<u32, u64>, id: u32, time: SystemTime) {
-    let seconds = time
-        .duration_since(UNIX_EPOCH)
-        .unwrap_or_default()
-        .as_secs();
+fn note_backup(newest: &mut BTreeMap<u32, u64>, id: u32, seconds: u64) {
     let known = newest.entry(id).or_default();
     *known = seconds.max(*known);
 }
@@ -170,7 +154,7 @@ fn add_backups(root: &Sysroot, storage: &str, newest: &mut BTreeMap<u32, u64>) -
                 "this node is stopping MooseFS"
             );
             if let Some(time) = archive::backup_time(root, &format!("{directory}/{name}")) {
-                note_backup(newest, id, time);
+                note_backup(newest, id, seconds_of(time));
             }
         }
     }
@@ -201,14 +185,7 @@ fn require_responsive(root: &Sysroot, storage: &str) -> Result<()> {
 /// Groups names such as `vzdump-qemu-101-...` by their VMID, which keeps the search linear.
 fn file_names_by_guest(root: &Sysroot, directory: &str) -> Result<BTreeMap<u32, Vec<String>>> {
     let mut names: BTreeMap<u32, Vec<String>> = BTreeMap::new();
-    let entries = match std::fs::read_dir(root.path(directory)) {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(names),
-        entries => entries.with_context(|| format!("reading {directory}"))?,
-    };
-
-    for entry in entries {
-        let entry = entry.with_context(|| format!("reading {directory}"))?;
-        let name = entry.file_name().to_string_lossy().into_owned();
+    for name in root.try_list_dir(directory)? {
         if let Some(id) = name.split('-').nth(2).and_then(|id| id.parse().ok()) {
             names.entry(id).or_default().push(name);
         }
