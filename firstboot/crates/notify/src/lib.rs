@@ -103,6 +103,16 @@ pub(crate) enum SendOutcome {
     PermanentFailure(String),
 }
 
+impl SendOutcome {
+    /// Why sending failed, if it did.
+    fn into_failure(self) -> Option<String> {
+        match self {
+            Self::Accepted => None,
+            Self::TemporaryFailure(reason) | Self::PermanentFailure(reason) => Some(reason),
+        }
+    }
+}
+
 impl NotifyChannel {
     /// The channels that the site has configured.
     pub fn configured(site: &Site) -> Vec<Self> {
@@ -170,24 +180,17 @@ pub(crate) fn hand_over(
 
 fn send_or_queue(system: &System, site: &Site, channel: NotifyChannel, event: &Event) -> Handover {
     let from = host_name(&system.root);
+    let warn = |outcome: String| warn_undelivered(channel, event, &outcome);
     match channel.send(system, site, &from, event) {
         None | Some(SendOutcome::Accepted) => Handover::Accepted,
         Some(SendOutcome::PermanentFailure(reason)) => {
-            warn_undelivered(channel, event, &format!("was not taken: {reason}"));
+            warn(format!("was not taken: {reason}"));
             Handover::Lost
         }
         Some(SendOutcome::TemporaryFailure(reason)) => {
-            warn_undelivered(
-                channel,
-                event,
-                &format!("was not sent and is kept: {reason}"),
-            );
+            warn(format!("was not sent and is kept: {reason}"));
             if let Err(error) = queue::enqueue(system, channel, &from, event, unix_now()) {
-                warn_undelivered(
-                    channel,
-                    event,
-                    &format!("could not be kept and is lost: {error:#}"),
-                );
+                warn(format!("could not be kept and is lost: {error:#}"));
                 return Handover::Lost;
             }
             Handover::Queued
@@ -199,17 +202,9 @@ fn send_or_queue(system: &System, site: &Site, channel: NotifyChannel, event: &E
 pub fn mail_to(system: &System, site: &Site, address: String, event: Event) -> Option<String> {
     let mut site = site.clone();
     site.notify.mail = Some(address);
-    match mail::send(
-        system,
-        &site,
-        &host_name(&system.root),
-        &with_timestamp(event).escaped_for_mail(),
-    ) {
-        SendOutcome::Accepted => None,
-        SendOutcome::TemporaryFailure(why) | SendOutcome::PermanentFailure(why) => {
-            Some(format!("{} has got no mail: {why}", mail::recipient(&site)))
-        }
-    }
+    let event = with_timestamp(event).escaped_for_mail();
+    let why = mail::send(system, &site, &host_name(&system.root), &event).into_failure()?;
+    Some(format!("{} has got no mail: {why}", mail::recipient(&site)))
 }
 
 /// Like [`send_event`], for a failure of this node, unless one with the same [`deduplication_key`]

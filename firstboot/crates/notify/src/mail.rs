@@ -25,10 +25,8 @@ pub fn recipient(site: &Site) -> &str {
 
 /// Sends the event as a mail of the node `from`.
 pub(crate) fn send(system: &System, site: &Site, from: &str, event: &Event) -> SendOutcome {
-    submit(
-        system,
-        format_mail(site, from, &event.subject, &event.mail_body()),
-    )
+    let message = format_mail(site, from, &event.subject, &event.mail_body());
+    submit(system, message)
 }
 
 /// Like [`send`], but waits for the answer of the relay, or of the recipient's server.

@@ -45,13 +45,8 @@ pub(crate) fn value(text: &str, name: &str) -> Option<String> {
     let setting = parse_settings(text)
         .into_iter()
         .rfind(|setting| setting.name == name)?;
-    Some(
-        setting
-            .value
-            .split_whitespace()
-            .collect::<Vec<_>>()
-            .join(" "),
-    )
+    let words: Vec<&str> = setting.value.split_whitespace().collect();
+    Some(words.join(" "))
 }
 
 /// Returns `text` with `name` set to `wanted`. The new line replaces the first setting of that

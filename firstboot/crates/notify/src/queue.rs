@@ -175,19 +175,13 @@ impl QueueSender {
 
     fn retry_due_at(&mut self, system: &System, site: &Site, now: Duration) {
         for channel in [NotifyChannel::Mail, NotifyChannel::Webhook] {
-            if self
-                .backoffs
-                .get(&channel)
-                .is_some_and(|backoff| backoff.until > now)
-            {
+            if self.backoffs.get(&channel).is_some_and(|it| it.until > now) {
                 continue;
             }
 
             let suffix = format!("-{}.json", channel.as_str());
-            for path in queued_files(&system.root)
-                .iter()
-                .filter(|path| path.ends_with(&suffix))
-            {
+            let paths = queued_files(&system.root);
+            for path in paths.iter().filter(|path| path.ends_with(&suffix)) {
                 // If one message fails, the next one on the same channel would fail too.
                 let is_finished =
                     self.finished.contains(path) || self.send(system, site, path, now);
@@ -226,14 +220,12 @@ impl QueueSender {
 
         let channel = item.channel;
         let event = &item.event;
+        let warn = |outcome: &str| warn_undelivered(channel, event, outcome);
         if item.since >= EARLIEST_PLAUSIBLE_TIME
             && unix_now().saturating_sub(item.since) > MAX_AGE_SECONDS
         {
-            warn_undelivered(
-                channel,
-                event,
-                &format!("is dropped: it waited for {} days", MAX_AGE_SECONDS / 86400),
-            );
+            let days = MAX_AGE_SECONDS / 86400;
+            warn(&format!("is dropped: it waited for {days} days"));
             return true;
         }
 
@@ -248,21 +240,15 @@ impl QueueSender {
             }
             Some(SendOutcome::TemporaryFailure(reason)) => {
                 let pause = self.back_off(channel, now).as_secs();
-                warn_undelivered(
-                    channel,
-                    event,
-                    &format!("was not sent and is tried again in {pause} s: {reason}"),
-                );
+                warn(&format!(
+                    "was not sent and is tried again in {pause} s: {reason}"
+                ));
                 return false;
             }
             Some(SendOutcome::PermanentFailure(reason)) => {
-                warn_undelivered(channel, event, &format!("is dropped: {reason}"));
+                warn(&format!("is dropped: {reason}"));
             }
-            None => warn_undelivered(
-                channel,
-                event,
-                "is dropped: the site has no webhook any more",
-            ),
+            None => warn("is dropped: the site has no webhook any more"),
         }
         true
     }

@@ -4,6 +4,7 @@
 //! Only the settings that follow from `notify.relay*` and `notify.from` are compared and changed.
 //! Without these keys there is no such step.
 
+mod migrations;
 mod trust;
 
 use std::cell::OnceCell;
@@ -156,11 +157,8 @@ impl MailRelayStep {
         if self.password_table.is_none()
             && maincf::value(text, "smtp_sasl_password_maps").as_deref() == Some(PASSWORD_MAP)
         {
-            let off = [
-                ("smtp_sasl_auth_enable", "no"),
-                ("smtp_sasl_password_maps", ""),
-            ];
-            settings.extend(off.map(|(name, value)| (name, value.to_owned())));
+            settings.push(("smtp_sasl_auth_enable", "no".to_owned()));
+            settings.push(("smtp_sasl_password_maps", String::new()));
         }
 
         settings
@@ -173,10 +171,8 @@ impl MailRelayStep {
     fn pending_actions(&self, system: &System, text: &str) -> Vec<RelayAction> {
         let root = &system.root;
         let mut actions = Vec::new();
-        if self
-            .password_table
-            .as_ref()
-            .is_some_and(|table| !files::has_content(&root.path(PASSWORD_TABLE), table, 0o600))
+        if let Some(table) = &self.password_table
+            && !files::has_content(&root.path(PASSWORD_TABLE), table, 0o600)
         {
             actions.push(RelayAction::WriteTable);
         }
@@ -239,16 +235,8 @@ impl MailRelayStep {
             ));
         }
 
-        let has_plain_mechanism = |directory: &str| {
-            root.list_dir(directory)
-                .iter()
-                .any(|name| name.starts_with("libplain.so"))
-        };
-        if self.password_table.is_some()
-            && !SASL_PLUGIN_DIRS
-                .iter()
-                .any(|directory| has_plain_mechanism(directory))
-        {
+        let mut plugins = SASL_PLUGIN_DIRS.iter().flat_map(|it| root.list_dir(it));
+        if self.password_table.is_some() && !plugins.any(|name| name.starts_with("libplain.so")) {
             warnings.push(format!(
                 "notify.relay_user: found no libplain.so in {}, without which postfix tells the relay no password: run `apt-get install libsasl2-modules`",
                 SASL_PLUGIN_DIRS[0]
@@ -260,11 +248,8 @@ impl MailRelayStep {
 
 /// The brackets keep postfix from looking up MX records.
 fn relayhost(notify: &NotifyConfig) -> Option<String> {
-    Some(format!(
-        "[{}]:{}",
-        notify.relay.as_ref()?,
-        notify.relay_port
-    ))
+    let host = notify.relay.as_ref()?;
+    Some(format!("[{host}]:{}", notify.relay_port))
 }
 
 /// The setting with which an administrator rewrites senders. Ours would override it.

@@ -3,7 +3,7 @@
 use anyhow::Result;
 use cias_host::outcome::ErrorClass;
 use cias_host::system::{Sysroot, System};
-use cias_host::text::write_line;
+use cias_host::text::line;
 use cias_site::values::redacted_url;
 use cias_site::{Site, installed};
 use serde::Serialize;
@@ -37,6 +37,19 @@ pub struct ChannelResult {
     pub(crate) answer: Option<String>,
 }
 
+impl ChannelResult {
+    fn new(channel: NotifyChannel, to: String, attempt: DeliveryAttempt) -> Self {
+        Self {
+            channel,
+            to,
+            accepted: attempt.outcome == SendOutcome::Accepted,
+            is_temporary: matches!(attempt.outcome, SendOutcome::TemporaryFailure(_)),
+            reason: attempt.outcome.into_failure(),
+            answer: attempt.answer,
+        }
+    }
+}
+
 /// Sends the test message. We do not queue a failed one: a test that arrives tomorrow proves nothing.
 pub fn send_test_message(root: &Sysroot) -> Result<NotifyTestReport> {
     let site = installed::load(root)?;
@@ -51,44 +64,19 @@ fn send_on_all_channels(system: &System, site: &Site) -> Result<NotifyTestReport
     let event = with_timestamp(Event::test(site, &local_node(&system.root)));
     let from = host_name(&system.root);
 
-    let mut results = Vec::new();
-    for channel in NotifyChannel::configured(site) {
-        let to = match channel {
-            NotifyChannel::Mail => mail::recipient(site).to_owned(),
-            NotifyChannel::Webhook => {
-                redacted_url(site.notify.webhook.as_deref().unwrap_or_default())
-            }
-        };
-        let attempt = match channel {
-            NotifyChannel::Mail => Some(mail::deliver(
-                system,
-                site,
-                &from,
-                &event.escaped_for_mail(),
-            )?),
-            NotifyChannel::Webhook => channel
-                .send(system, site, &from, &event)
-                .map(DeliveryAttempt::without_answer),
-        };
-        let Some(DeliveryAttempt { outcome, answer }) = attempt else {
-            continue;
-        };
-        backlog::record_outcome(&system.root, channel, &outcome);
-        results.push(ChannelResult {
-            channel,
-            to,
-            answer,
-            accepted: outcome == SendOutcome::Accepted,
-            is_temporary: matches!(outcome, SendOutcome::TemporaryFailure(_)),
-            reason: match outcome {
-                SendOutcome::Accepted => None,
-                SendOutcome::TemporaryFailure(reason) | SendOutcome::PermanentFailure(reason) => {
-                    Some(reason)
-                }
-            },
-        });
+    let attempt = mail::deliver(system, site, &from, &event.escaped_for_mail())?;
+    backlog::record_outcome(&system.root, NotifyChannel::Mail, &attempt.outcome);
+    let to = mail::recipient(site).to_owned();
+    let mut channels = vec![ChannelResult::new(NotifyChannel::Mail, to, attempt)];
+
+    let webhook = NotifyChannel::Webhook;
+    if let Some(url) = &site.notify.webhook
+        && let Some(outcome) = webhook.send(system, site, &from, &event)
+    {
+        let attempt = DeliveryAttempt::without_answer(outcome);
+        channels.push(ChannelResult::new(webhook, redacted_url(url), attempt));
     }
-    Ok(NotifyTestReport { channels: results })
+    Ok(NotifyTestReport { channels })
 }
 
 /// The key of the site that may cure a mail's failure.
@@ -107,11 +95,7 @@ impl NotifyTestReport {
     /// Fails unless every channel accepted the message. The class is `TryLater` only if a retry may
     /// help on every channel that failed.
     pub fn ensure_all_accepted(&self) -> Result<()> {
-        let failed: Vec<&ChannelResult> = self
-            .channels
-            .iter()
-            .filter(|result| !result.accepted)
-            .collect();
+        let failed = Vec::from_iter(self.channels.iter().filter(|result| !result.accepted));
         if failed.is_empty() {
             return Ok(());
         }
@@ -121,10 +105,7 @@ impl NotifyTestReport {
         } else {
             ErrorClass::Failed
         };
-        let names: Vec<&str> = failed
-            .iter()
-            .map(|result| result.channel.as_str())
-            .collect();
+        let names: Vec<&str> = failed.iter().map(|it| it.channel.as_str()).collect();
         Err(class.error(format!("not taken by: {}", names.join(", "))))
     }
 
@@ -141,11 +122,8 @@ impl NotifyTestReport {
                 (None, None) => "taken".to_owned(),
             };
             let channel = result.channel.as_str();
-            // Writing to a string cannot fail.
-            let _ = write_line(
-                &mut text,
-                format_args!("{channel} to {}: {outcome}", result.to),
-            );
+            text += &line(&format!("{channel} to {}: {outcome}", result.to));
+            text.push('\n');
         }
         text
     }

@@ -22,8 +22,9 @@ const POST_TIMEOUT: Duration = Duration::from_secs(25);
 
 /// Posts the event to `url`, in the `format` that `notify.webhook_format` names.
 pub(crate) fn post(system: &System, url: &str, format: Option<&str>, event: &Event) -> SendOutcome {
+    let request = WebhookRequest::new(url, format, event);
     let (body, wget_log) = temporary_files();
-    let result = try_post(system, url, format, event, &body, &wget_log);
+    let result = try_post(system, &request, &body, &wget_log);
 
     let removals = [&body, &wget_log].map(|name| files::remove(&system.root.path(name)));
     if let Err(error) = outcome::join_errors(removals) {
@@ -41,14 +42,11 @@ fn temporary_files() -> (String, String) {
 
 fn try_post(
     system: &System,
-    url: &str,
-    format: Option<&str>,
-    event: &Event,
+    request: &WebhookRequest,
     body: &str,
     wget_log: &str,
 ) -> anyhow::Result<SendOutcome> {
     let root = &system.root;
-    let request = WebhookRequest::new(url, format, event);
     files::create_dir(&root.path(runtime::RUN_DIR), 0o755)?;
     files::write(&root.path(body), &request.body, 0o600)?;
     // Created here with mode 0600, which wget keeps, so that nobody else can read it.

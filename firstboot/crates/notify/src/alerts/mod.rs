@@ -21,7 +21,7 @@ use cias_host::wait::Wait;
 use cias_site::Site;
 use cias_status_page::problem::{UNREACHABLE_PROBLEM, name_in};
 use cias_status_page::promises::{HealthReading, PromiseState};
-use cias_status_page::readings::Reading;
+use cias_status_page::readings::Published;
 use serde::{Deserialize, Serialize};
 
 use crate::event::{Event, LocalNode};
@@ -105,14 +105,11 @@ pub fn send_with_alert(system: &System, site: &Site, failover: &Event) {
 }
 
 fn is_alert_coming(root: &Sysroot, waited: Duration) -> bool {
-    let Some(health) = Reading::<HealthReading>::read_last(root).filter(Reading::is_fresh) else {
+    let Some(health) = HealthReading::fresh(root) else {
         return false;
     };
-    let losses = health
-        .value
-        .view
-        .iter()
-        .filter(|it| it.name() == UNREACHABLE_PROBLEM);
+    let problems = health.view.iter();
+    let losses = problems.filter(|it| it.name() == UNREACHABLE_PROBLEM);
     match losses.map(|it| Duration::from_secs(it.age_seconds)).min() {
         Some(age) => age < LOSS_ALERTED_AFTER,
         None => waited < LOSS_PUBLISHED_AFTER,

@@ -1,15 +1,10 @@
 //! How postfix verifies the certificate of a relay that must use TLS.
-//!
-//! Release 0.5.0 accepted any certificate. So that its upgrade loses no alarm, such a node looks at
-//! the relay's certificate once, and pins it if no authority vouches for it.
 
 use std::net::Ipv4Addr;
-use std::time::Duration;
 
-use anyhow::{Context, Result};
-use cias_host::runner::Command;
 use cias_host::system::{Sysroot, System};
 
+use super::migrations;
 use crate::maincf;
 
 pub(super) const SECURITY_LEVEL: &str = "smtp_tls_security_level";
@@ -20,8 +15,6 @@ const FINGERPRINT_SETTING: &str = "smtp_tls_fingerprint_cert_match";
 const SITE_FINGERPRINT_REFERENCE: &str = "$cias_relay_fingerprint";
 
 const SYSTEM_AUTHORITIES: &str = "/etc/ssl/certs/ca-certificates.crt";
-
-const PROBE_TIMEOUT: Duration = Duration::from_secs(15);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum RelayTrust {
@@ -41,7 +34,7 @@ impl RelayTrust {
         let level = maincf::value(main_cf, SECURITY_LEVEL).unwrap_or_default();
         match (level.as_str(), maincf::value(main_cf, FINGERPRINT_SETTING)) {
             ("fingerprint", Some(pin)) if pin != SITE_FINGERPRINT_REFERENCE => Self::Pinned(pin),
-            ("encrypt", _) => probe(system, main_cf, host, port)
+            ("encrypt", _) => migrations::probe_relay(system, main_cf, host, port)
                 .unwrap_or_else(|error| Self::AnyCertificate(format!("{error:#}"))),
             _ => Self::Authorities,
         }
@@ -97,47 +90,10 @@ impl RelayTrust {
 
 /// The administrator's file of authorities, or the system's. postfix turns TLS off altogether if the
 /// file that it is given is missing.
-fn authorities(root: &Sysroot, main_cf: &str) -> Option<String> {
+pub(super) fn authorities(root: &Sysroot, main_cf: &str) -> Option<String> {
     let own = maincf::value(main_cf, AUTHORITIES_SETTING).filter(|file| !file.is_empty());
     own.or_else(|| {
         root.exists(SYSTEM_AUTHORITIES)
             .then(|| SYSTEM_AUTHORITIES.to_owned())
     })
-}
-
-/// Begins TLS with the relay, and sends nothing else.
-fn probe(system: &System, main_cf: &str, host: &str, port: u16) -> Result<RelayTrust> {
-    let authorities = authorities(&system.root, main_cf);
-    let mut connect = Command::new("openssl")
-        .args(["s_client", "-starttls", "smtp", "-connect"])
-        .arg(format!("{host}:{port}"));
-    if let Some(file) = &authorities {
-        connect = connect.args(["-CAfile", file]);
-    }
-    let session = system.runner.run(&connect.timeout(PROBE_TIMEOUT))?.stdout;
-    let is_vouched_for = authorities.is_some() && session.contains("Verify return code: 0 (ok)");
-
-    let describe = ["x509", "-noout", "-text", "-fingerprint", "-sha256"];
-    let describe = Command::new("openssl").args(describe).stdin(session);
-    let certificate = system.runner.run(&describe)?.stdout;
-    if is_vouched_for && has_name(&certificate, host) {
-        return Ok(RelayTrust::Authorities);
-    }
-
-    let (_, fingerprint) = certificate
-        .rsplit_once("Fingerprint=")
-        .context("openssl has printed no fingerprint")?;
-    Ok(RelayTrust::Pinned(fingerprint.trim().to_owned()))
-}
-
-/// Debian 7's openssl cannot compare names. This accepts less than postfix does, because a needless
-/// pin loses no mail.
-fn has_name(certificate: &str, host: &str) -> bool {
-    let wildcard = host
-        .split_once('.')
-        .map(|(_, domain)| format!("*.{domain}"));
-    let words = certificate.split([' ', ',', '\n']);
-    let mut names = words.filter_map(|word| word.strip_prefix("DNS:"));
-    host.parse::<Ipv4Addr>().is_err()
-        && names.any(|name| name == host || Some(name) == wildcard.as_deref())
 }
