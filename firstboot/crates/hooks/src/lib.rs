@@ -9,7 +9,7 @@
 )]
 
 mod journal;
-pub mod schedule;
+mod schedule;
 mod script;
 pub mod tasks;
 #[cfg(any(test, feature = "testing"))]
@@ -21,7 +21,6 @@ use std::time::Duration;
 use anyhow::{Result, bail};
 use cias_cluster::nodes::{self, NodeRow};
 use cias_cluster::{peers, site_file};
-use cias_election::founder::ledger::LedgerState;
 use cias_host::outcome::ErrorClass;
 use cias_host::system::{Sysroot, System};
 use cias_host::{clock, files};
@@ -57,7 +56,7 @@ pub fn statuses(root: &Sysroot, site: &Site) -> Result<Vec<HookStatus>> {
 }
 
 /// Whether [`run_due`] has anything to do.
-pub fn has_work(root: &Sysroot, site: &Site) -> Result<bool> {
+pub(crate) fn has_work(root: &Sysroot, site: &Site) -> Result<bool> {
     if site.hooks.is_empty() {
         return Ok(false);
     }
@@ -122,15 +121,11 @@ pub fn run_due(system: &System) -> Result<Vec<String>> {
 pub fn run_now(system: &System, name: &str) -> Result<()> {
     let root = &system.root;
     let site = installed::load(root)?;
-    let hook = site
-        .hooks
-        .iter()
-        .find(|hook| hook.name == name)
-        .ok_or_else(|| {
-            ErrorClass::BadInput.error(format!(
-                "the site has no hook named {name:?}: `cias hook list` shows its hooks"
-            ))
-        })?;
+    let Some(hook) = site.hooks.iter().find(|hook| hook.name == name) else {
+        return Err(ErrorClass::BadInput.error(format!(
+            "the site has no hook named {name:?}: `cias hook list` shows its hooks"
+        )));
+    };
 
     let mut session = HookSession::begin(system)?;
     session.journal.publish(root, &session.me)?;
@@ -144,7 +139,7 @@ pub fn run_now(system: &System, name: &str) -> Result<()> {
         return Err(ErrorClass::TryLater.error(format!(
             "the hook {name} may still be running on {}: wait for its end, at most until {}",
             run.node,
-            humantime::format_rfc3339_seconds(clock::from_unix(run.deadline))
+            clock::format_time(run.deadline)
         )));
     }
     session
@@ -284,7 +279,7 @@ fn is_master(root: &Sysroot) -> Result<bool> {
 
 fn members(root: &Sysroot) -> Result<Vec<NodeRow>> {
     let mut rows = nodes::read(root)?;
-    rows.retain(|row| row.ledger_state == LedgerState::Member.name());
+    rows.retain(NodeRow::is_member);
     Ok(rows)
 }
 
