@@ -97,7 +97,7 @@ impl<'a> BundleWriter<'a> {
         let why = loop {
             let mut excerpt = match Excerpt::open(&root.path(&source.path), tail) {
                 Ok(excerpt) => excerpt,
-                Err(reason) => break reason,
+                Err(error) => break error.to_string(),
             };
             excerpt.is_system_log = source.path == SYSTEM_LOG;
             match self.spool(excerpt)? {
@@ -120,7 +120,7 @@ impl<'a> BundleWriter<'a> {
     /// Writes the manifest and ends the archive.
     pub(crate) fn finish(mut self) -> Result<Vec<ManifestEntry>> {
         let manifest = std::mem::take(&mut self.manifest);
-        let text = serde_json::to_string_pretty(&manifest).context("writing JSON")? + "\n";
+        let text = super::to_json(&manifest)?;
         if let Spooled::Full { reason, .. } = self.spool(Excerpt::whole(text.as_bytes()))? {
             bail!(reason);
         }
@@ -164,7 +164,7 @@ impl<'a> BundleWriter<'a> {
     /// returned.
     fn copy_filtered(&self, excerpt: Excerpt) -> Result<Option<String>> {
         let mut to = BufWriter::new(&self.scratch);
-        let cut = excerpt.omission_note();
+        let cut = excerpt.omission;
         if let Some(cut) = &cut {
             writeln!(to, "[cias support: {cut}]").context(SPOOL_CONTEXT)?;
         }

@@ -5,7 +5,7 @@
 )]
 
 use std::fs::File;
-use std::io::{Read, Seek, SeekFrom};
+use std::io::{self, Read, Seek, SeekFrom};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
@@ -24,10 +24,8 @@ pub(crate) struct Excerpt<'a> {
     pub(crate) skip: u64,
     /// Whether the lines of unknown programs are left out.
     pub(crate) is_system_log: bool,
-    /// How many bytes at the beginning of the text are left out.
-    left_out: u64,
-    /// The length of the whole text, if any is left out.
-    length: u64,
+    /// Says that the beginning is left out, if it is.
+    pub(crate) omission: Option<String>,
 }
 
 impl<'a> Excerpt<'a> {
@@ -36,32 +34,32 @@ impl<'a> Excerpt<'a> {
             reader: Box::new(reader),
             skip: 0,
             is_system_log: false,
-            left_out: 0,
-            length: 0,
+            omission: None,
         }
     }
 
-    /// Says that the beginning is left out, if it is.
-    pub(crate) fn omission_note(&self) -> Option<String> {
-        let Self {
-            left_out, length, ..
-        } = *self;
-        (left_out > 0).then(|| format!("only its end: {left_out} of {length} bytes were left out"))
+    /// The end of a text of `length` bytes, of which the first `left_out` are not copied. `reader`
+    /// begins `skip` bytes before the cut.
+    fn end(reader: impl Read + 'a, skip: u64, left_out: u64, length: u64) -> Self {
+        let note = format!("only its end: {left_out} of {length} bytes were left out");
+        Self {
+            skip,
+            omission: (left_out > 0).then_some(note),
+            ..Self::whole(reader)
+        }
     }
-}
 
-impl Excerpt<'static> {
     /// Opens a plain file, but nothing that could block: all of its text, or the last `tail` bytes.
     /// The error says why it cannot be read.
-    pub(crate) fn open(path: &Path, tail: Option<u64>) -> Result<Self, String> {
-        let metadata = path.metadata().map_err(|error| error.to_string())?;
+    pub(crate) fn open(path: &Path, tail: Option<u64>) -> io::Result<Self> {
+        let metadata = path.metadata()?;
         if !metadata.is_file() {
             let found = if metadata.is_dir() {
                 "a directory with nothing to take"
             } else {
                 "no plain file"
             };
-            return Err(found.to_owned());
+            return Err(io::Error::other(found));
         }
 
         let open = || {
@@ -70,7 +68,7 @@ impl Excerpt<'static> {
                 .custom_flags(OFlag::O_NONBLOCK.bits())
                 .open(path)
         };
-        let mut file = open().map_err(|error| error.to_string())?;
+        let mut file = open()?;
 
         if path.to_string_lossy().ends_with(GZIP_SUFFIX) {
             let text = MultiGzDecoder::new(file);
@@ -79,27 +77,14 @@ impl Excerpt<'static> {
             };
             let length = open().map_or(0, |file| readable_length(MultiGzDecoder::new(file)));
             let left_out = length.saturating_sub(tail);
-            return Ok(Self {
-                reader: Box::new(text),
-                skip: left_out,
-                is_system_log: false,
-                left_out,
-                length,
-            });
+            return Ok(Self::end(text, left_out, left_out, length));
         }
 
         let left_out = tail.map_or(0, |tail| metadata.len().saturating_sub(tail));
         // Begins a little earlier, so that the filter recognises a private key at the cut.
         let begin = left_out.saturating_sub(LOOK_BACK_BYTES);
-        file.seek(SeekFrom::Start(begin))
-            .map_err(|error| error.to_string())?;
-        Ok(Self {
-            reader: Box::new(file),
-            skip: left_out - begin,
-            is_system_log: false,
-            left_out,
-            length: metadata.len(),
-        })
+        file.seek(SeekFrom::Start(begin))?;
+        Ok(Self::end(file, left_out - begin, left_out, metadata.len()))
     }
 }
 

@@ -55,10 +55,7 @@ const PACKAGE_PREFIXES: [&str; 15] = [
 /// All files to bundle. Newer logs come first, in case there is not enough space for all.
 pub(crate) fn files_to_bundle(root: &Sysroot) -> Vec<SourceFile> {
     let whole = |path: String| SourceFile { path, tail: None };
-    let mut all: Vec<SourceFile> = BUNDLED_FILES
-        .iter()
-        .map(|path| whole((*path).to_owned()))
-        .collect();
+    let mut all = Vec::from(BUNDLED_FILES.map(|path| whole(path.to_owned())));
     let stack = cluster::of(root);
     all.push(whole(stack.shared_conf().to_owned()));
     let logs = std::iter::once(SYSTEM_LOG).chain(stack.log_file());
@@ -78,11 +75,9 @@ pub(crate) fn files_to_bundle(root: &Sysroot) -> Vec<SourceFile> {
             // List the directory itself, so that the manifest says that it is missing or empty.
             all.push(whole(directory.to_owned()));
         }
-        all.extend(
-            names
-                .iter()
-                .map(|name| whole(format!("{directory}/{name}"))),
-        );
+        for name in names {
+            all.push(whole(format!("{directory}/{name}")));
+        }
     }
     all
 }
