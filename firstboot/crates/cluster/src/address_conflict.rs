@@ -15,8 +15,10 @@ use cias_election::founder::link::{EthernetLink, ReceiveOutcome};
 use cias_host::interfaces::{self, BRIDGE, LocalAddress};
 use cias_host::outcome::ErrorClass;
 use cias_host::runner::Command;
-use cias_host::system::System;
+use cias_host::system::{Sysroot, System};
+use cias_host::{files, text};
 use cias_site::Site;
+use cias_state::runtime::RUN_DIR;
 use cias_state::step::{Step, StepFinding};
 use cias_state::{journal, port_delay};
 use nix::errno::Errno;
@@ -36,6 +38,9 @@ const QUICK_REPLY_TIMEOUT: Duration = Duration::from_millis(150);
 
 /// The agent recognises a conflict by these words, as all refusals share one exit code.
 const CONFLICT_PHRASE: &str = "is this node's address and the machine with the NIC";
+
+/// Has the last conflict for which `cias run` has refused to go on, since the boot.
+const LAST_CONFLICT_FILE: &str = "/run/cias/address-conflict";
 
 /// A MAC address as it stands in a packet.
 type MacOctets = [u8; 6];
@@ -294,6 +299,13 @@ pub fn is_conflict_message(message: &str) -> bool {
     message.contains(CONFLICT_PHRASE)
 }
 
+/// Whether `cias run` was refused with this `reason` because another device has the node's address.
+/// All refusals share one exit code, so the step leaves its own reason behind.
+pub fn was_refused_for_conflict(root: &Sysroot, reason: &str) -> bool {
+    root.read_trimmed(LAST_CONFLICT_FILE)
+        .is_some_and(|conflict| reason.ends_with(&conflict))
+}
+
 /// Makes sure that no other machine has the node's address. If this step was done before, it only
 /// warns: a node must not stop its services because a stranger was plugged in.
 pub struct AddressConflictStep {
@@ -363,6 +375,9 @@ impl Step for AddressConflictStep {
         // The bridge stays up, so that the agent can find out when the address is free.
         let address = journal::read_identity(&system.root)?.address;
         release_address(system, address, &interfaces::local_addresses())?;
+        files::create_dir(&system.root.path(RUN_DIR), 0o755)?;
+        let as_printed = text::lines(&conflict);
+        files::write(&system.root.path(LAST_CONFLICT_FILE), as_printed, 0o644)?;
         Err(ErrorClass::Refused.error(conflict))
     }
 }
@@ -373,18 +388,10 @@ pub fn release_address(
     address: Ipv4Addr,
     local_addresses: &[LocalAddress],
 ) -> Result<()> {
-    for local in local_addresses
-        .iter()
-        .filter(|local| local.address == address)
-    {
+    for local in local_addresses.iter().filter(|it| it.address == address) {
         let address = format!("{address}/{}", local.prefix);
-        system.runner.run(&Command::new("ip").args([
-            "addr",
-            "del",
-            &address,
-            "dev",
-            &local.interface,
-        ]))?;
+        let delete = Command::new("ip").args(["addr", "del", &address, "dev", &local.interface]);
+        system.runner.run(&delete)?;
     }
     Ok(())
 }
