@@ -13,7 +13,7 @@ mod fitness;
 pub mod manager;
 pub mod rival_chunks;
 mod rpc;
+pub mod self_fencing;
 pub mod shutdown;
 mod succession;
 pub mod switch;
-pub mod thaw;

@@ -5,11 +5,11 @@ mod classify;
 mod moving;
 mod old_copies;
 pub mod restart;
-mod storage;
 
 use std::sync::Arc;
 
 use crate::failover_context::{FailoverContext, GUEST_POLL_INTERVAL, SECOND};
+use crate::self_fencing::storage;
 
 /// Starts a thread for each of these jobs, because any of them may hang in `/etc/pve` or in a
 /// storage.

@@ -2,16 +2,12 @@
 //! [`inventory`], the journal in `/etc/pve` records it ([`moves`]), and the nodes that are involved
 //! carry it out ([`moves::executor`]). The [`outlook`] predicts which guests survive their node.
 //!
-//! Each node holds a guest lease ([`guest_lease`]), which the Master renews every second. When the
-//! lease expires, the node's election daemon freezes the guests as it has announced
-//! ([`fencing_policy`]). If that daemon is dead, the watchdog resets the node.
-//!
-//! So the Master can conclude from a node's absence what has stopped there ([`takeover::absence`]). It
-//! decides whether it may take each guest ([`takeover`]). A node that returns gets a new lease only
-//! after it has checked which guests it still owns ([`takeover::ownership_check`]).
+//! Each node holds a guest lease ([`guest_lease`]), which the Master renews every second. The Master
+//! takes the guests of a lost node ([`takeover`]) once that is declared dead or, on Proxmox VE 3.2,
+//! has fenced itself ([`self_fencing`]). A node that returns gets a new lease only after it has
+//! checked which guests it still owns ([`takeover::ownership_check`]).
 //!
 //! [`guest_lease`]: cias_election::master::guest_lease
-//! [`fencing_policy`]: cias_election::master::fencing_policy
 #![cfg_attr(
     test,
     allow(clippy::disallowed_methods, reason = "tests set up their own files")
@@ -28,6 +24,7 @@ pub mod obstacles;
 pub mod outlook;
 pub mod planner;
 pub mod restore;
+pub mod self_fencing;
 pub mod set_aside;
 pub mod takeover;
 pub mod tasks;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::fencing_policy::FencingClass;
+use super::self_fencing::FencingClass;
 use crate::founder::Nonce;
 
 /// How long guests may run after a heartbeat that a Master has answered. Electing a new Master

@@ -12,12 +12,11 @@
 //! The models in `ci/model` check the rules.
 
 pub mod defect;
-pub mod fencing_policy;
-pub mod fencing_state;
 pub mod guest_lease;
 pub mod message;
 pub mod metadata;
 pub mod participant;
+pub mod self_fencing;
 pub mod state;
 pub mod timing;
 pub mod voter_set;

@@ -26,8 +26,8 @@ use cias_platform::keepalived::MANUAL_SWITCH_PRIORITY;
 use cias_site::{NodeIdentity, Site};
 
 use super::environment::{DaemonEnvironment, FirewallChange};
-use super::fencing::GuestFencer;
 use super::firewall::Admission;
+use crate::self_fencing::GuestFencer;
 
 pub use main_loop::run;
 

@@ -29,7 +29,7 @@ use super::sockets::ElectorSockets;
 
 /// A change to the firewall. Each variant stands for the [`FirewallLease`] method of that name.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum FirewallChange {
+pub(crate) enum FirewallChange {
     Enforce,
     Prepare,
     RestartSlot(usize),
@@ -42,7 +42,7 @@ pub(super) enum FirewallChange {
 }
 
 /// The machine as the election daemon sees it.
-pub(super) trait DaemonEnvironment {
+pub(crate) trait DaemonEnvironment {
     /// The time on the monotonic clock.
     fn now(&self) -> Duration;
 

@@ -5,8 +5,7 @@
 //! one trait, so [`simulate`] runs the same daemon as a node.
 
 pub mod daemon;
-mod environment;
-pub mod fencing;
+pub(crate) mod environment;
 mod firewall;
 pub mod shutdown;
 pub mod simulate;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::Result;
 use cias_cluster::peers;
 use cias_cluster::voting::view::ElectorView;
-use cias_election::master::fencing_policy::{self, FencingClass, FencingPolicy};
+use cias_election::master::self_fencing::{self, FencingClass, FencingPolicy};
 use cias_host::clock;
 use cias_platform::cluster::conf;
 use cias_platform::guests::config::{self, GuestConfig};
@@ -15,7 +15,8 @@ use cias_platform::guests::ha;
 
 use crate::failover_context::{FailoverContext, lock};
 use crate::local::processes;
-use crate::takeover::{fencing_class, opt_out, site_maintenance};
+use crate::self_fencing::{fencing_class, opt_out};
+use crate::takeover::site_maintenance;
 use crate::{gateway, inventory};
 
 /// How often the configurations are read while no guest starts or stops.
@@ -75,14 +76,14 @@ fn classify_guests(context: &FailoverContext, own_name: &str) -> Result<FencingP
     let previous = lock(&context.report).hosted.policy.clone();
 
     let is_in_maintenance = root.try_exists(&peers::maintenance_marker(own_name))?;
-    let restore_delay = fencing_policy::automatic_restore_delay(
+    let restore_delay = self_fencing::automatic_restore_delay(
         site,
         conf::configured_nodes(root)?.len(),
         is_in_maintenance,
     );
     // No Master automatically restores the guests of a node without a watchdog.
     let local_grace = if site.master.wants_watchdog() {
-        restore_delay.map(fencing_policy::local_grace)
+        restore_delay.map(self_fencing::local_grace)
     } else {
         None
     };

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 use cias_cluster::voting::view::ElectorView;
-use cias_election::master::fencing_policy::FencingClass;
+use cias_election::master::self_fencing::FencingClass;
 use cias_host::runner::Runner;
 use cias_host::system::{Sysroot, System};
 use cias_host::wait::Wait;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use cias_cluster::voting::view::ElectorView;
-use cias_election::master::fencing_policy::automatic_restore_delay;
+use cias_election::master::self_fencing::automatic_restore_delay;
 use cias_host::clock;
 use cias_host::system::Sysroot;
 use cias_platform::cluster::conf::{self, ClusterConf};
@@ -28,11 +28,9 @@ use super::ha_rules::{HaChoice, HaPlacement, guest_of};
 use super::{Fate, Obstacle, running};
 use crate::Guest;
 use crate::ha::ha_resources::{self, MIN_VOTES};
+use crate::self_fencing::{ReasonToLeave, fencing_class, opt_out};
 use crate::takeover::absence::{LocalGuestState, LostNode};
-use crate::takeover::{
-    self, ReasonToLeave, TakeoverCandidate, TakeoverDecision, fencing_class, opt_out,
-    site_maintenance,
-};
+use crate::takeover::{self, TakeoverCandidate, TakeoverDecision, site_maintenance};
 
 /// The active HA manager writes its status every ten seconds, and is replaced within three minutes.
 const MAX_HA_STATUS_AGE_SECONDS: u64 = 300;

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 
 use anyhow::Result;
 use cias_cluster::voting::view::ElectorView;
-use cias_election::master::fencing_policy::FencingClass;
 use cias_election::master::guest_lease::{Heartbeat, MAX_GUESTS_PER_HEARTBEAT};
+use cias_election::master::self_fencing::FencingClass;
 use cias_host::system::Sysroot;
 use cias_platform::cluster::liveness;
 use cias_platform::guests::config::{self, GuestConfig};

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use cias_cluster::voting::view::{ElectorView, FencingCertainty};
-use cias_election::master::fencing_policy::FencingClass;
 use cias_election::master::guest_lease::{GUEST_LEASE, Heartbeat};
 use cias_election::master::participant::ElectionPeer;
+use cias_election::master::self_fencing::FencingClass;
 use cias_platform::cluster::liveness::MEMBERSHIP_CHANGE_TIMEOUT;
 use cias_platform::cluster::members::Members;
 use cias_site::{RestoreTime, Site};

@@ -9,7 +9,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::{FrozenGuests, Heartbeat};
-use crate::master::fencing_policy::FencingClass;
+use crate::master::self_fencing::FencingClass;
 
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]

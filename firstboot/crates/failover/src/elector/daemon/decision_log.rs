@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use cias_cluster::voting::view::ElectorView;
 use cias_election::founder::MachineId;
-use cias_election::master::fencing_state::FencingState;
 use cias_election::master::message::{NO_TERM, Term};
+use cias_election::master::self_fencing::FencingState;
 use cias_election::master::state::{ElectionDecision, ElectorPhase};
 use cias_election::master::voter_set::{VoterSet, is_forced_between};
 use cias_election::master::voters::WITNESS_ID;

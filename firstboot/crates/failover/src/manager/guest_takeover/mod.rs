@@ -12,15 +12,16 @@ use std::sync::Arc;
 use anyhow::{Context, Result, ensure};
 use cias_cluster::peers;
 use cias_cluster::voting::view::{ElectorView, FencingCertainty};
-use cias_election::master::fencing_policy::automatic_restore_delay;
 use cias_election::master::message::Term;
+use cias_election::master::self_fencing::automatic_restore_delay;
 use cias_guests::failover_context::lock;
 use cias_guests::inventory::{self, Targets};
 use cias_guests::moves::{self, MoveRecord};
+use cias_guests::self_fencing::ReasonToLeave;
+use cias_guests::self_fencing::opt_out::OptedOutNodes;
 use cias_guests::takeover::absence::{self, AbsenceTracker, LocalGuestState, LostNode};
-use cias_guests::takeover::opt_out::OptedOutNodes;
 use cias_guests::takeover::{
-    self, ReasonToLeave, TakeoverCandidate, TakeoverDecision, site_maintenance, taken_from,
+    self, TakeoverCandidate, TakeoverDecision, site_maintenance, taken_from,
 };
 use cias_guests::{Guest, GuestMove, GuestState, Intent, Inventory, Plan, gateway, restore};
 use cias_host::system::Sysroot;
@@ -464,7 +465,7 @@ mod tests {
     use cias_election::master::participant::ElectionPeer;
     use cias_election::master::state::ElectorPhase;
     use cias_election::master::wire::PeerStatus;
-    use cias_guests::takeover::opt_out;
+    use cias_guests::self_fencing::opt_out;
     use cias_host::clock;
     use cias_host::testing::{Tree, cluster};
     use cias_site::testing::{example_site, example_with};

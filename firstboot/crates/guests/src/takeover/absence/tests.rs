@@ -1,7 +1,7 @@
 use cias_cluster::testing::voting::single_voter_view;
 use cias_election::founder::MachineId;
-use cias_election::master::fencing_policy::local_grace;
 use cias_election::master::participant::ElectionPeer;
+use cias_election::master::self_fencing::local_grace;
 use cias_election::master::state::ElectorPhase;
 use cias_election::master::wire::PeerStatus;
 use cias_site::testing::{example_site, example_with};

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use cias_cluster::voting::view::ElectorView;
-use cias_election::master::fencing_policy::automatic_restore_delay;
+use cias_election::master::self_fencing::automatic_restore_delay;
 use cias_guests::takeover::absence::{self, AbsenceTracker, LostNode};
 use cias_guests::takeover::{self, TakeoverCandidate, TakeoverDecision};
 use cias_platform::guests::config::{DiskSharing, GuestConfig};

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use cias_cluster::voting::view::ElectorView;
-use cias_election::master::fencing_policy::{self, FencingClass, FencingPolicy};
+use cias_election::master::self_fencing::{self, FencingClass, FencingPolicy};
 use cias_guests::moves::GuestOwnership;
-use cias_guests::takeover::fencing_class;
+use cias_guests::self_fencing::fencing_class;
 use cias_guests::takeover::ownership_check::{
     self, OwnershipAction, OwnershipReply, PresentGuests,
 };
@@ -55,12 +55,12 @@ impl ClusterSimulation<'_> {
         }
 
         let files = &self.servers[index].disk.cluster_files;
-        let restore_delay = fencing_policy::automatic_restore_delay(
+        let restore_delay = self_fencing::automatic_restore_delay(
             self.site_of(index),
             files.members.count(),
             false,
         );
-        let local_grace = restore_delay.map(fencing_policy::local_grace);
+        let local_grace = restore_delay.map(self_fencing::local_grace);
         let classify = |guest| (guest, fencing_class(&config(guest), false, local_grace));
         let guests = files
             .guests_of(index)

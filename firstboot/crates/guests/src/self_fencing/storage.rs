@@ -22,7 +22,7 @@ const READ_TIMEOUT: Duration = Duration::from_mins(10);
 /// One probe for each frozen guest, so that a storage that hangs does not delay the guests on the
 /// others.
 #[derive(Default)]
-pub(super) struct StorageProbes(BTreeMap<u32, JoinHandle<()>>);
+pub(crate) struct StorageProbes(BTreeMap<u32, JoinHandle<()>>);
 
 impl StorageProbes {
     /// Starts a probe for each guest that is still frozen although the node has its lease back.

@@ -1,24 +1,29 @@
-//! Self-fencing: freezes the local VMs when this node's guest lease expires.
+//! The election daemon's part in self-fencing on Proxmox VE 3.2 ([`cias_guests::self_fencing`]): it
+//! freezes the local VMs when this node's guest lease expires. The watchdog is fed only after that
+//! check, so a daemon that hangs gets the node reset.
 //!
-//! The watchdog is fed only after that check, so a daemon that hangs gets the node reset.
+//! Proxmox VE 9 leaves fencing to ha-manager. There this code freezes nothing and never opens the
+//! watchdog, and only keeps the lease and the heartbeat.
+
+pub mod thaw;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::Result;
 use cias_election::founder::Nonce;
-use cias_election::master::fencing_policy::{FencingPolicy, HostedGuests};
-pub use cias_election::master::fencing_state::FencingState;
 use cias_election::master::guest_lease::{GUEST_LEASE, MAX_GUESTS_PER_HEARTBEAT, WATCHDOG_TIMEOUT};
+pub use cias_election::master::self_fencing::FencingState;
+use cias_election::master::self_fencing::{FencingPolicy, HostedGuests};
 use cias_host::failpoint::{Precaution, is_left_out};
 use nix::sys::signal::Signal;
 
-use super::environment::DaemonEnvironment;
+use crate::elector::environment::DaemonEnvironment;
 
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Freezes and thaws this node's guests, and looks after its watchdog.
-pub(super) struct GuestFencer {
+pub(crate) struct GuestFencer {
     pub(crate) state: FencingState,
     /// The guests that the last check has thawed, and why. For the log only.
     pub(crate) thaw_reasons: BTreeMap<u32, &'static str>,

@@ -1,5 +1,5 @@
 use super::*;
-use cias_election::master::fencing_policy::FencingClass;
+use cias_election::master::self_fencing::FencingClass;
 
 const AT: fn(u64) -> Duration = Duration::from_secs;
 const NEVER: Duration = Duration::ZERO;
