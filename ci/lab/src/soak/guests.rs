@@ -8,7 +8,7 @@ pub(crate) mod leases;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use cias_election::master::fencing_policy::FencingClass;
+use cias_election::master::self_fencing::FencingClass;
 use cias_site::installed::SITE_FILE;
 
 use self::checks::{

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Context, Result, bail, ensure};
-use cias_election::master::fencing_policy::FencingClass;
+use cias_election::master::self_fencing::FencingClass;
 
 use crate::rack::trace::{Block, TraceEvent, TraceRecord};
 use crate::soak::node::SoakNode;

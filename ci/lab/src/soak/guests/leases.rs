@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use cias_election::master::fencing_policy::FencingClass;
+use cias_election::master::self_fencing::FencingClass;
 use cias_guests::takeover::site_maintenance;
 
 use super::checks::{

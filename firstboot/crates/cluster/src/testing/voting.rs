@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use cias_election::founder::MachineId;
-use cias_election::master::fencing_state::FencingState;
+use cias_election::master::self_fencing::FencingState;
 use cias_election::master::state::ElectorPhase;
 use cias_election::master::voter_set::VoterSet;
 use cias_election::master::voters::VoteWeights;

@@ -381,9 +381,9 @@ mod tests {
 
     use cias_cluster::testing::voting::single_voter_view;
     use cias_election::master::defect::NodeDefect;
-    use cias_election::master::fencing_state::FencingState;
     use cias_election::master::message::Ballot;
     use cias_election::master::participant::ElectionPeer;
+    use cias_election::master::self_fencing::FencingState;
     use cias_election::master::voter_set::VoterSet;
     use cias_election::master::voters::VoteWeights;
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use cias_cluster::voting::view::ElectorView;
 use cias_cluster::{address_conflict, peers};
-use cias_election::master::fencing_policy::FencingClass;
+use cias_election::master::self_fencing::FencingClass;
 use cias_guests::takeover::site_maintenance;
 use cias_host::runner::Command;
 use cias_host::system::Sysroot;
