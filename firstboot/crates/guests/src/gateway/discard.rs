@@ -12,9 +12,7 @@ use super::vm::{self, LOCAL_IMAGES_DIR};
 /// Stops the VM that a new cluster has imported on this node, and moves its files out of sight.
 pub fn set_aside(system: &System) -> Result<()> {
     let root = &system.root;
-    if vm::is_running(root) {
-        vm::shut_down(system)?;
-    }
+    vm::shut_down(system)?;
 
     let aside = format!("/var/lib/vz/gateway-before-recovery-{}", clock::unix_now());
     for (path, suffix) in [

@@ -6,11 +6,10 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use cias_gateway::vm::GATEWAY_VM_ID;
-use cias_host::files;
-use cias_host::hex;
 use cias_host::outcome::ErrorClass;
 use cias_host::runner::Command;
 use cias_host::system::{Sysroot, System};
+use cias_host::{files, hex};
 use cias_platform::guests::commands::{self, RestoreOptions};
 use cias_platform::guests::list::GuestList;
 use cias_platform::guests::{archive_link, config, local};
@@ -23,6 +22,7 @@ use sha2::{Digest, Sha256};
 use super::seed;
 use super::ssh::{self, SshKeyPair};
 use super::vm::{self, GatewayVm, LOCAL_IMAGES_DIR, SetupRecord};
+use crate::local::control;
 use crate::restore::placeholder::{remove_placeholder, restore_over_placeholder};
 
 /// How long downloading, restoring or writing an archive may take.
@@ -131,8 +131,8 @@ impl Step for ImportGateway {
 
         // A custom archive may lack this option, and the site would have no gateway after a power
         // cut.
-        if vm::is_on_this_node(root) && !vm::starts_at_boot(root)? {
-            vm::enable_start_at_boot(system)?;
+        if vm::is_on_this_node(root) && !vm::read_settings(root)?.has_onboot() {
+            control::run(system, commands::enable_start_at_boot(GATEWAY_VM_ID))?;
         }
 
         // The step that writes the backup schedules has already run, without the VM.
@@ -308,9 +308,7 @@ impl Step for WriteSeed {
         )?;
 
         SetupRecord::update(root, |record| record.done.clear())?;
-        if vm::is_running(root) {
-            vm::shut_down(system)?;
-        }
+        vm::shut_down(system)?;
         let (disk, _) = vm::disk_and_seed(root)?.context("finding the gateway's disk")?;
         seed::write(&disk, &seed)?;
         Ok(Vec::new())

@@ -11,16 +11,45 @@ use anyhow::{Context, Result};
 use cias_gateway::vm::GATEWAY_VM_ID;
 use cias_host::qmp;
 use cias_host::system::{Sysroot, System};
-use cias_platform::guests::local;
+use cias_platform::guests::{commands, local};
+use cias_platform::json_file::{JsonFile, Strict};
 use cias_site::Site;
 use cias_state::step::{Step, StepFinding};
 use nix::sys::socket::{getsockopt, sockopt};
+use serde::{Deserialize, Serialize};
 
-use super::last_run::LastRun;
 use super::vm::{self, GatewayVm, SetupRecord};
+use crate::local::control;
 
 /// Proxmox VE creates this directory, so the VM also starts on a node without CIAS.
 const MONITOR_SOCKET: &str = "/var/run/qemu-server/cias-gateway.qmp";
+
+static LAST_RUN_FILE: JsonFile<LastRun, Strict> =
+    JsonFile::local("/run/cias/gateway-run.json", 0o644);
+
+/// What the agent has seen of the VM's last process on this node, in this boot.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum LastRun {
+    #[default]
+    Unknown,
+    /// The agent has connected to the VM's monitor, and has not seen it end.
+    Watched,
+    /// Somebody has ended the VM, from outside or from inside.
+    Stopped,
+    Crashed,
+}
+
+impl LastRun {
+    pub fn read(root: &Sysroot) -> Result<Self> {
+        LAST_RUN_FILE.read_or_default(root)
+    }
+
+    pub fn write(self, root: &Sysroot) -> Result<()> {
+        LAST_RUN_FILE.write_if_changed(root, &self)?;
+        Ok(())
+    }
+}
 
 fn monitor_option() -> String {
     format!("-qmp unix:{MONITOR_SOCKET},server=on,wait=off")
@@ -65,7 +94,7 @@ impl Step for AddMonitor {
 
     fn apply(&self, system: &System) -> Result<Vec<String>> {
         let args = format!("{} {}", vm::args(&system.root)?, monitor_option());
-        vm::set_args(system, args.trim())?;
+        control::run(system, commands::set_qemu_args(GATEWAY_VM_ID, args.trim()))?;
         Ok(Vec::new())
     }
 }

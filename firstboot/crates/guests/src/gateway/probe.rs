@@ -17,7 +17,7 @@ use cias_platform::pmxcfs;
 use cias_site::Site;
 use cias_site::gateway::GatewayKind;
 
-use super::last_run::LastRun;
+use super::monitor::LastRun;
 use super::vm::{self, GatewayVm, SetupRecord};
 use super::{import, setup};
 

@@ -18,7 +18,7 @@ use cias_state::journal;
 use cias_state::role::MasterRole;
 use cias_storage::moosefs::daemon::services_were_stopped;
 
-use crate::gateway::last_run::LastRun;
+use crate::gateway::monitor::LastRun;
 use crate::gateway::vm;
 use crate::moves;
 use crate::takeover::site_maintenance;

@@ -10,8 +10,7 @@ use cias_host::system::{Sysroot, System};
 use cias_platform::cluster::durability;
 
 use super::setup::CONFIGURED_KEY;
-use super::ssh;
-use super::ssh::SshKeyPair;
+use super::ssh::{self, SshKeyPair};
 use super::vm::SetupRecord;
 
 /// Discards the keys of an appliance. The next `cias run` on the Master gives it new ones.

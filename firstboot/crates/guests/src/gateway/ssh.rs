@@ -37,19 +37,15 @@ pub(crate) struct SshKeyPair {
 impl SshKeyPair {
     /// The key pair with this name, if it exists.
     pub(crate) fn read(root: &Sysroot, name: &str) -> Option<Self> {
-        let read = |suffix| {
-            root.read_text(&format!("{GATEWAY_STATE_DIR}/{name}{suffix}"))
-                .ok()
-        };
         Some(Self {
-            private: read("")?,
-            public: read(".pub")?,
+            private: root.read_text(&key_file(name)).ok()?,
+            public: root.read_text(&key_file(&format!("{name}.pub"))).ok()?,
         })
     }
 
     /// Makes the key pair count as missing, so that [`SshKeyPair::ensure`] replaces it.
     pub(crate) fn discard(root: &Sysroot, name: &str) -> Result<()> {
-        files::remove(&root.path(&format!("{GATEWAY_STATE_DIR}/{name}.pub")))
+        files::remove(&root.path(&key_file(&format!("{name}.pub"))))
     }
 
     /// Reads the key pair, or generates it if it is missing. The public key is written last, so its
@@ -76,9 +72,8 @@ impl SshKeyPair {
             public: read("key.pub")?,
         };
 
-        let write = |name: &str, text: &str| {
-            pmxcfs::write_shared(&root.path(&format!("{GATEWAY_STATE_DIR}/{name}")), text)
-        };
+        let write =
+            |name: &str, text: &str| pmxcfs::write_shared(&root.path(&key_file(name)), text);
         write(name, &key.private)?;
         if name == HOST_KEY {
             write("known_hosts", &format!("* {}", key.public))?;
@@ -89,6 +84,11 @@ impl SshKeyPair {
         files::remove_dir_all(&root.path(work_dir))?;
         Ok(key)
     }
+}
+
+/// The path of one of the files with keys.
+fn key_file(name: &str) -> String {
+    format!("{GATEWAY_STATE_DIR}/{name}")
 }
 
 fn path_argument(root: &Sysroot, path: &str) -> String {
@@ -108,19 +108,13 @@ impl GatewayVm {
         let mut options = fixed.map(str::to_owned).to_vec();
         options.push(format!("BindAddress={}", self.site.network.vip));
         if self.gateway.kind == GatewayKind::Appliance {
-            options.push(format!(
-                "UserKnownHostsFile={}",
-                path_argument(root, &format!("{GATEWAY_STATE_DIR}/known_hosts"))
-            ));
+            let known_hosts = path_argument(root, &key_file("known_hosts"));
+            options.push(format!("UserKnownHostsFile={known_hosts}"));
             options.push("GlobalKnownHostsFile=/dev/null".to_owned());
         }
 
         Command::new("ssh")
-            .args([
-                "-T",
-                "-i",
-                &path_argument(root, &format!("{GATEWAY_STATE_DIR}/{LOGIN_KEY}")),
-            ])
+            .args(["-T", "-i", &path_argument(root, &key_file(LOGIN_KEY))])
             .args(options.iter().flat_map(|option| ["-o", option]))
             .args([&format!("root@{}", self.lan().address), line])
             .env("HOME", "/root")
@@ -134,11 +128,8 @@ impl GatewayVm {
         line: &str,
         input: impl Into<Vec<u8>>,
     ) -> Result<()> {
-        let output = system.runner.output(
-            &self
-                .ssh_command(&system.root, &format!("{line} && sync"))
-                .stdin(input),
-        )?;
+        let command = self.ssh_command(&system.root, &format!("{line} && sync"));
+        let output = system.runner.output(&command.stdin(input))?;
         if output.code == 0 {
             return Ok(());
         }
@@ -163,12 +154,11 @@ impl GatewayVm {
         }
 
         let mut last_attempt = Ok(());
+        let login = self.ssh_command(&system.root, "true");
         Wait::new(system.runner, SSH_TIMEOUT)
             .every(RETRY_INTERVAL)
             .until(|| {
-                let output = system
-                    .runner
-                    .output(&self.ssh_command(&system.root, "true"))?;
+                let output = system.runner.output(&login)?;
                 if output.code != SSH_FAILED {
                     last_attempt = Ok(());
                     return Ok(true);

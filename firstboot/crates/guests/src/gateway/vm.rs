@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
-use std::time::Duration;
 
 use anyhow::Result;
 use cias_gateway::vm::GATEWAY_VM_ID;
@@ -21,6 +20,7 @@ use nix::unistd::Pid;
 use serde::{Deserialize, Serialize};
 
 use super::seed;
+use crate::local::control;
 
 /// Holds the record and the keys. Every node has them, so that any Master can continue the setup.
 pub(crate) const GATEWAY_STATE_DIR: &str = pmxcfs::cias::GATEWAY_VM_DIR;
@@ -33,9 +33,6 @@ pub(crate) const LOCAL_IMAGES_DIR: &str = "/var/lib/vz/images";
 
 /// An administrator gives a Zentyal this name to hand over a VM that CIAS has not imported.
 pub(super) const HANDOVER_NAME: &str = "cias-gateway";
-
-/// How long starting, stopping or reconfiguring the VM may take.
-const VM_COMMAND_TIMEOUT: Duration = Duration::from_mins(5);
 
 /// How far the VM has been set up.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -169,10 +166,6 @@ pub(crate) fn is_on_this_node(root: &Sysroot) -> bool {
     root.exists(&config_file())
 }
 
-pub(crate) fn starts_at_boot(root: &Sysroot) -> Result<bool> {
-    Ok(read_settings(root)?.has_onboot())
-}
-
 /// The VM's disk file and the seed on it, if the disk is one of our images on the storage `local`.
 pub(crate) fn disk_and_seed(root: &Sysroot) -> Result<Option<(PathBuf, Vec<u8>)>> {
     let settings = read_settings(root)?;
@@ -202,30 +195,15 @@ pub(super) fn args(root: &Sysroot) -> Result<String> {
     Ok(settings.get("args").unwrap_or_default().to_owned())
 }
 
-pub(super) fn set_args(system: &System, args: &str) -> Result<()> {
-    let command = commands::set_qemu_args(GATEWAY_VM_ID, args);
-    system.runner.run(&command.timeout(VM_COMMAND_TIMEOUT))?;
-    Ok(())
-}
-
 pub fn start(system: &System) -> Result<()> {
-    system
-        .runner
-        .run(&commands::start(GuestKind::Vm, GATEWAY_VM_ID).timeout(VM_COMMAND_TIMEOUT))?;
-    Ok(())
+    control::run(system, commands::start(GuestKind::Vm, GATEWAY_VM_ID))
 }
 
-/// Shuts the VM down, and kills it if that takes too long.
+/// Shuts the VM down if it runs, and kills it if that takes too long.
 pub(crate) fn shut_down(system: &System) -> Result<()> {
-    system.runner.run(
-        &commands::shut_down_or_kill(GuestKind::Vm, GATEWAY_VM_ID).timeout(VM_COMMAND_TIMEOUT),
-    )?;
-    Ok(())
-}
-
-pub(crate) fn enable_start_at_boot(system: &System) -> Result<()> {
-    system
-        .runner
-        .run(&commands::enable_start_at_boot(GATEWAY_VM_ID).timeout(VM_COMMAND_TIMEOUT))?;
-    Ok(())
+    if !is_running(&system.root) {
+        return Ok(());
+    }
+    let command = commands::shut_down_or_kill(GuestKind::Vm, GATEWAY_VM_ID);
+    control::run(system, command)
 }

@@ -60,113 +60,106 @@ struct StartAttempt {
     ceph_trouble: Option<String>,
 }
 
-/// The logic that both steps share.
-struct GuestStarter {
-    site: Site,
+/// Whether a guest is waiting to be started, or still has the lock of an interrupted backup.
+fn has_work(root: &Sysroot) -> Result<bool> {
+    let state = AutostartState::read(root);
+    let guests = local::local_guests(root)?;
+    Ok(guests
+        .iter()
+        .any(|guest| state.is_waiting(guest) || (guest.is_locked_by_backup && !state.is_unlocked)))
 }
 
-impl GuestStarter {
-    /// Whether a guest is waiting to be started, or still has the lock of an interrupted backup.
-    fn has_work(root: &Sysroot) -> Result<bool> {
-        let state = AutostartState::read(root);
-        let guests = local::local_guests(root)?;
-        Ok(guests.iter().any(|guest| {
-            state.is_waiting(guest) || (guest.is_locked_by_backup && !state.is_unlocked)
-        }))
+/// Fails without quorum, as Proxmox VE does when it starts guests.
+fn require_quorum(root: &Sysroot, site: &Site) -> Result<()> {
+    pmxcfs::require_mounted(root)?;
+    let cluster = &site.site.cluster_name;
+    if Members::read(root)?.is_some_and(|members| members.is_quorate_in(cluster)) {
+        // A frozen /etc/pve may still list guests that have since moved to another node.
+        return Ok(liveness::prove(root, liveness::MEMBERSHIP_CHANGE_TIMEOUT)?);
     }
+    Err(ErrorClass::TryLater.error(format!(
+        "the cluster {cluster} has no quorum: {}",
+        membership_steps::NO_QUORUM_REMEDY
+    )))
+}
 
-    /// Fails without quorum, as Proxmox VE does when it starts guests.
-    fn require_quorum(&self, root: &Sysroot) -> Result<()> {
-        pmxcfs::require_mounted(root)?;
-        let cluster = &self.site.site.cluster_name;
-        if Members::read(root)?.is_some_and(|members| members.is_quorate_in(cluster)) {
-            // A frozen /etc/pve may still list guests that have since moved to another node.
-            return Ok(liveness::prove(root, liveness::MEMBERSHIP_CHANGE_TIMEOUT)?);
-        }
-        Err(ErrorClass::TryLater.error(format!(
-            "the cluster {cluster} has no quorum: {}",
-            membership_steps::NO_QUORUM_REMEDY
-        )))
+/// Starts the waiting guests that can start now, in Proxmox VE's own order.
+fn start_waiting_guests(system: &System, site: &Site) -> Result<StartAttempt> {
+    let root = &system.root;
+    require_quorum(root, site)?;
+    let guests = local::local_guests(root)?;
+    let mut state = AutostartState::read(root);
+    if !guests.iter().any(|guest| guest.is_locked_by_backup) {
+        // Any lock that appears from now on is that of a running backup.
+        state.is_unlocked = true;
     }
-
-    /// Starts the waiting guests that can start now, in Proxmox VE's own order.
-    fn start_waiting_guests(&self, system: &System) -> Result<StartAttempt> {
-        let root = &system.root;
-        self.require_quorum(root)?;
-        let guests = local::local_guests(root)?;
-        let mut state = AutostartState::read(root);
-        if !guests.iter().any(|guest| guest.is_locked_by_backup) {
-            // Any lock that appears from now on is that of a running backup.
-            state.is_unlocked = true;
-        }
-        state.record_due_guests(root, &guests)?;
-        if local::are_guests_being_started(root) {
-            return Err(ErrorClass::TryLater.error(
-                "Proxmox VE is still starting this node's guests, one after the other: those that \
+    state.record_due_guests(root, &guests)?;
+    if local::are_guests_being_started(root) {
+        return Err(ErrorClass::TryLater.error(
+            "Proxmox VE is still starting this node's guests, one after the other: those that \
                  it leaves are started after that",
-            ));
-        }
+        ));
+    }
 
-        let mut failures = if state.is_unlocked {
-            Vec::new()
-        } else {
-            unlock_interrupted_backups(system, &guests)?
-        };
-        state.is_unlocked = failures.is_empty();
+    let mut failures = if state.is_unlocked {
+        Vec::new()
+    } else {
+        unlock_interrupted_backups(system, &guests)?
+    };
+    state.is_unlocked = failures.is_empty();
+    state.record_running_guests(system, &guests)?;
+
+    let has_moosefs =
+        is_moosefs_mounted(root) || matches!(detect::installed_dialect(root), Ok(None));
+    let waiting = guests.iter().filter(|guest| state.is_waiting(guest));
+    let (mut startable, blocked): (Vec<_>, Vec<_>) =
+        waiting.partition(|guest| has_moosefs || !guest.is_on_moosefs);
+    let ceph_trouble = hold_back_for_ceph(system, &mut startable)?;
+    let attempts = start_in_order(system, site, &startable)?;
+
+    // Only the list of running guests counts, whatever the start command reported.
+    if !attempts.is_empty() {
         state.record_running_guests(system, &guests)?;
-
-        let has_moosefs =
-            is_moosefs_mounted(root) || matches!(detect::installed_dialect(root), Ok(None));
-        let waiting = guests.iter().filter(|guest| state.is_waiting(guest));
-        let (mut startable, blocked): (Vec<_>, Vec<_>) =
-            waiting.partition(|guest| has_moosefs || !guest.is_on_moosefs);
-        let ceph_trouble = hold_back_for_ceph(system, &mut startable)?;
-        let attempts = self.start_in_order(system, &startable)?;
-
-        // Only the list of running guests counts, whatever the start command reported.
-        if !attempts.is_empty() {
-            state.record_running_guests(system, &guests)?;
-        }
-        for (id, error) in attempts {
-            if !state.seen_running.contains(&id) {
-                let reason = error.as_deref().unwrap_or("it ended at once");
-                failures.push(format!("the guest {id} does not run ({reason})"));
-            }
-        }
-        let needs_ceph = guests
-            .iter()
-            .any(|guest| guest.is_on_ceph && state.is_waiting(guest));
-        Ok(StartAttempt {
-            failures,
-            needs_moosefs: !blocked.is_empty(),
-            ceph_trouble: ceph_trouble.filter(|_| needs_ceph),
-        })
     }
-
-    /// Starts `guests` one by one, with the delay that each asks for. Returns each guest's ID with
-    /// the error message of its start command, if any.
-    fn start_in_order(
-        &self,
-        system: &System,
-        guests: &[&LocalGuest],
-    ) -> Result<Vec<(u32, Option<String>)>> {
-        let mut attempts = Vec::new();
-        let mut delay = Duration::ZERO;
-        for guest in guests {
-            system.runner.sleep(delay)?;
-            self.require_quorum(&system.root)?;
-
-            log::debug!("guests: starts {}", guest.id);
-            let error = start_one(system, guest)?;
-            delay = if error.is_none() {
-                guest.startup_delay
-            } else {
-                Duration::ZERO
-            };
-            attempts.push((guest.id, error));
+    for (id, error) in attempts {
+        if !state.seen_running.contains(&id) {
+            let reason = error.as_deref().unwrap_or("it ended at once");
+            failures.push(format!("the guest {id} does not run ({reason})"));
         }
-        Ok(attempts)
     }
+    let needs_ceph = guests
+        .iter()
+        .any(|guest| guest.is_on_ceph && state.is_waiting(guest));
+    Ok(StartAttempt {
+        failures,
+        needs_moosefs: !blocked.is_empty(),
+        ceph_trouble: ceph_trouble.filter(|_| needs_ceph),
+    })
+}
+
+/// Starts `guests` one by one, with the delay that each asks for. Returns each guest's ID with
+/// the error message of its start command, if any.
+fn start_in_order(
+    system: &System,
+    site: &Site,
+    guests: &[&LocalGuest],
+) -> Result<Vec<(u32, Option<String>)>> {
+    let mut attempts = Vec::new();
+    let mut delay = Duration::ZERO;
+    for guest in guests {
+        system.runner.sleep(delay)?;
+        require_quorum(&system.root, site)?;
+
+        log::debug!("guests: starts {}", guest.id);
+        let error = start_one(system, guest)?;
+        delay = if error.is_none() {
+            guest.startup_delay
+        } else {
+            Duration::ZERO
+        };
+        attempts.push((guest.id, error));
+    }
+    Ok(attempts)
 }
 
 /// Whether Proxmox VE starts guests on this node, and our steps have not finished since the boot.
@@ -240,7 +233,7 @@ fn unlock_interrupted_backups(system: &System, guests: &[LocalGuest]) -> Result<
 /// The step that waits only for quorum. A failure does not stop the run, because
 /// [`StartRemainingGuests`] retries it.
 pub struct StartLocalGuests {
-    starter: GuestStarter,
+    site: Site,
     /// The step tries only once in each run.
     has_tried: Cell<bool>,
 }
@@ -248,7 +241,7 @@ pub struct StartLocalGuests {
 impl StartLocalGuests {
     pub fn new(site: &Site) -> Self {
         Self {
-            starter: GuestStarter { site: site.clone() },
+            site: site.clone(),
             has_tried: Cell::new(false),
         }
     }
@@ -274,12 +267,12 @@ impl Step for StartLocalGuests {
         }
 
         // If the guests cannot be read, `apply` reports why.
-        if GuestStarter::has_work(root).unwrap_or(true) {
+        if has_work(root).unwrap_or(true) {
             return Ok(StepFinding::todo(START_GUESTS_TODO));
         }
 
         // Even with no guest to start, that fact must be recorded before new guests appear.
-        if AutostartState::read(root).due.is_none() && self.starter.require_quorum(root).is_ok() {
+        if AutostartState::read(root).due.is_none() && require_quorum(root, &self.site).is_ok() {
             return Ok(StepFinding::todo(START_GUESTS_TODO));
         }
         Ok(StepFinding::done())
@@ -287,7 +280,7 @@ impl Step for StartLocalGuests {
 
     fn apply(&self, system: &System) -> Result<Vec<String>> {
         self.has_tried.set(true);
-        match self.starter.start_waiting_guests(system) {
+        match start_waiting_guests(system, &self.site) {
             Err(error) if ErrorClass::of(&error) == ErrorClass::Interrupted => Err(error),
             Err(error) => Ok(vec![format!("guests did not start at first: {error:#}")]),
             Ok(attempt) => Ok(attempt
@@ -300,11 +293,11 @@ impl Step for StartLocalGuests {
 }
 
 /// The step that starts the remaining guests, and reports those that do not start.
-pub struct StartRemainingGuests(GuestStarter);
+pub struct StartRemainingGuests(Site);
 
 impl StartRemainingGuests {
     pub fn new(site: &Site) -> Self {
-        Self(GuestStarter { site: site.clone() })
+        Self(site.clone())
     }
 
     /// Has the agent retry later, or after the last try gives up and notifies the administrator.
@@ -323,9 +316,9 @@ impl StartRemainingGuests {
         let event = Event {
             next_try: Some("at the next boot".to_owned()),
             remedy: remedy.to_owned(),
-            ..Event::step_failed(&self.0.site, &local_node, self.name(), &reason)
+            ..Event::step_failed(&self.0, &local_node, self.name(), &reason)
         };
-        cias_notify::send_event_rate_limited(system, &self.0.site, event);
+        cias_notify::send_event_rate_limited(system, &self.0, event);
         Ok(vec![format!("{reason}: {remedy}")])
     }
 }
@@ -354,8 +347,8 @@ impl Step for StartRemainingGuests {
         pmxcfs::require_mounted(root)?;
 
         let mut warnings = Vec::new();
-        if GuestStarter::has_work(root)? {
-            let attempt = self.0.start_waiting_guests(system)?;
+        if has_work(root)? {
+            let attempt = start_waiting_guests(system, &self.0)?;
             if attempt.needs_moosefs {
                 return Err(ErrorClass::TryLater.error(format!(
                     "{MFS_MOUNT_POINT}: MooseFS is not mounted, so guests cannot start from it: \

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use cias_host::files;
+use cias_host::runner::Command;
 use cias_host::system::{Sysroot, System};
 use cias_platform::capabilities;
 use cias_platform::cluster::durability;
@@ -14,8 +15,14 @@ use cias_platform::guests::{GuestKind, commands, local};
 use super::processes;
 use crate::restore::reattach;
 
-/// How long a start, a shutdown or an unlock may take.
+/// How long starting, stopping, unlocking or reconfiguring a guest may take.
 const COMMAND_TIMEOUT: Duration = Duration::from_mins(5);
+
+/// Runs one of Proxmox VE's commands for a guest.
+pub(crate) fn run(system: &System, command: Command) -> Result<()> {
+    system.runner.run(&command.timeout(COMMAND_TIMEOUT))?;
+    Ok(())
+}
 
 /// Whether a guest runs on this node.
 pub fn is_running(system: &System, kind: GuestKind, id: u32) -> Result<bool> {
@@ -43,10 +50,7 @@ pub fn start(system: &System, own_name: &str, id: u32) -> Result<()> {
 
     // Without this sync, a power cut of the site could give the guest back to its old node.
     durability::sync_pmxcfs(root)?;
-    system
-        .runner
-        .run(&commands::start(kind, id).timeout(COMMAND_TIMEOUT))?;
-    Ok(())
+    run(system, commands::start(kind, id))
 }
 
 /// Removes a guest's lock if one of these `operations` has left it.
@@ -59,9 +63,7 @@ pub(crate) fn remove_lock(
 ) -> Result<()> {
     let guest = GuestConfig::read(&system.root, &kind.config_file(own_name, id))?;
     if operations.contains(&guest.lock.as_str()) {
-        system
-            .runner
-            .run(&commands::unlock(kind, id).timeout(COMMAND_TIMEOUT))?;
+        run(system, commands::unlock(kind, id))?;
     }
     Ok(())
 }
@@ -71,9 +73,7 @@ pub fn shut_down(system: &System, kind: GuestKind, id: u32) -> Result<()> {
     if !is_running(system, kind, id)? {
         return Ok(());
     }
-    system
-        .runner
-        .run(&commands::shut_down_or_kill(kind, id).timeout(COMMAND_TIMEOUT))?;
+    run(system, commands::shut_down_or_kill(kind, id))?;
     ensure!(
         !is_running(system, kind, id)?,
         "guest {id} still runs after its shutdown"
