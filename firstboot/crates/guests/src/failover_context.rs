@@ -8,7 +8,7 @@ use cias_cluster::voting::node::VotingNode;
 use cias_cluster::voting::view::{self, ElectorView, FAILOVER_REPORT_FILE, FailoverReport};
 use cias_host::clock;
 use cias_host::system::System;
-use cias_notify::event::Event;
+use cias_notify::event::{Event, EventKind};
 use cias_platform::cluster::liveness;
 use cias_platform::cluster::members::{Members, RecentMembers};
 use cias_platform::command;
@@ -136,6 +136,12 @@ impl FailoverContext {
         change(&mut report);
         report.written_at = clock::monotonic();
         view::publish(&self.node.root, FAILOVER_REPORT_FILE, &*report)
+    }
+
+    /// An event about this node. Each of the `lines` is a detail.
+    pub fn event(&self, kind: EventKind, subject: &str, remedy: &str, lines: &[String]) -> Event {
+        let here = cias_notify::local_node(&self.node.root);
+        Event::report(kind, &self.node.site, &here, subject, remedy, lines)
     }
 
     /// Notifies the administrator from a new thread, so that the caller does not wait for a mail

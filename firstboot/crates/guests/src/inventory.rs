@@ -140,9 +140,9 @@ fn used_memory(
         if planned.to == node && !planned.stays_off {
             // The configuration passes through these places in this order, so a search cannot miss it.
             let files = [
-                planned.kind.config_file(&planned.from, planned.id),
+                planned.old_config(),
                 config::set_aside_file(planned.kind, &planned.from, planned.id),
-                planned.kind.config_file(node, planned.id),
+                planned.new_config(),
             ];
             memory.extend(files.iter().find_map(read).map(|it| (it.id, it.memory_mib)));
         }
@@ -231,15 +231,10 @@ pub fn of_dead_node(
 /// Finds the newest archive of a guest that is down and has a local disk. Only file names are read:
 /// the restore checks the content.
 pub fn look_up_archive(root: &Sysroot, guest: &mut Guest) {
-    let GuestConfig {
-        kind,
-        id,
-        disk_sharing,
-        ..
-    } = guest.config;
+    let GuestConfig { kind, id, .. } = guest.config;
     if guest.state == GuestState::Down
-        && disk_sharing != DiskSharing::Shared
-        && let Some(path) = archive::newest(root, kind, id, guest.is_gateway.then_some(id))
+        && guest.config.disk_sharing != DiskSharing::Shared
+        && let Some(path) = archive::newest(root, kind, id, guest.is_gateway)
     {
         // A replication job could also replace its replica with the restored disk.
         guest.archive = match replication::job_of_guest(root, id) {

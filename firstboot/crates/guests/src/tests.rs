@@ -90,7 +90,7 @@ fn the_newest_finished_archive_is_taken_also_if_it_is_compressed() {
         names.map(|end| path(end) + " = x").join("\n")
     ));
     assert_eq!(
-        [101, 102].map(|id| archive::newest(&tree.root(), GuestKind::Vm, id, None)),
+        [101, 102].map(|id| archive::newest(&tree.root(), GuestKind::Vm, id, false)),
         [Some(path(names[1])), None]
     );
 }

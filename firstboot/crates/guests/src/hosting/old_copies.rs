@@ -8,7 +8,6 @@ use std::thread::JoinHandle;
 use anyhow::Result;
 use cias_cluster::voting::view::ElectorView;
 use cias_host::system::System;
-use cias_notify::Event;
 use cias_notify::event::EventKind;
 use cias_platform::guests::config;
 use cias_platform::programs::quiet_runner;
@@ -89,7 +88,6 @@ fn set_copy_aside(
 
 fn notify_of_copy(context: &FailoverContext, system: &System, own_name: &str, copy: &SetAsideCopy) {
     let root = &context.node.root;
-    let site = &context.node.site;
     let ownership = match config::find_guest(root, copy.id) {
         Ok(Some((owner, _))) => format!("guest {} belongs to {owner} now", copy.id),
         Ok(None) => format!("no node has a guest {} now", copy.id),
@@ -105,13 +103,6 @@ fn notify_of_copy(context: &FailoverContext, system: &System, own_name: &str, co
          from them, delete them",
         copy.revert_command()
     );
-    let event = Event::report(
-        EventKind::GuestsMoved,
-        site,
-        &cias_notify::local_node(root),
-        &subject,
-        &remedy,
-        &lines,
-    );
-    cias_notify::send_event(system, site, event);
+    let event = context.event(EventKind::GuestsMoved, &subject, &remedy, &lines);
+    cias_notify::send_event(system, &context.node.site, event);
 }

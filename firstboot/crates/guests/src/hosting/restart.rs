@@ -14,7 +14,6 @@ use cias_host::runner::Runner;
 use cias_host::system::{Sysroot, System};
 use cias_host::wait::Wait;
 use cias_host::{clock, files};
-use cias_notify::Event;
 use cias_notify::event::EventKind;
 use cias_platform::capabilities;
 use cias_platform::guests::config::{self, GuestConfig};
@@ -300,18 +299,9 @@ fn notify_of_reset(
         None => format!("{own_name} was reset by its watchdog, has crashed, or has lost power."),
     };
     let subject = format!("a reset of {own_name} has ended its guests");
-    let site = &context.node.site;
-    let here = cias_notify::local_node(&context.node.root);
     let lines = [&[reason][..], guest_lines].concat();
-
-    let event = Event::report(
-        EventKind::GuestsMoved,
-        site,
-        &here,
-        &subject,
-        "check each guest that is named",
-        &lines,
-    );
+    let remedy = "check each guest that is named";
+    let event = context.event(EventKind::GuestsMoved, &subject, remedy, &lines);
     context.notify(cias_notify::send_event, event);
 }
 

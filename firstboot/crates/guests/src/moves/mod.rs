@@ -5,7 +5,6 @@
 pub mod executor;
 #[cfg(test)]
 mod executor_tests;
-mod guest_sync;
 mod hand_over;
 pub mod put_back;
 mod revert_steps;
@@ -180,20 +179,14 @@ impl MoveRecord {
     /// This record once the guest has reached its new node.
     #[must_use]
     pub(crate) fn arrived(&self, root: &Sysroot) -> Self {
-        let GuestMove {
-            id,
-            from,
-            to,
-            method,
-            stays_off,
-            ..
-        } = &self.planned;
-        let place = format!("{} on {to}", if *stays_off { "is" } else { "runs" });
+        let planned = &self.planned;
+        let GuestMove { id, from, to, .. } = planned;
+        let place = format!("{} on {to}", if planned.stays_off { "is" } else { "runs" });
         if self.failure.is_some() {
             return self.failed(&format!("it {place}"));
         }
 
-        let mut parts = vec![match method {
+        let mut parts = vec![match &planned.method {
             MoveMethod::Shared if from == to && !self.is_commanded => {
                 format!("stays on {to}, which came back before a restored copy had started")
             }
@@ -205,7 +198,7 @@ impl MoveRecord {
                 archive::path_with_age(root, path)
             ),
         }];
-        if method.is_restore() && from != to {
+        if planned.method.is_restore() && from != to {
             parts.push(format!(
                 "its later data are on {from}, which keeps them if it comes back"
             ));
@@ -283,29 +276,19 @@ impl MoveRecord {
 
     /// Takes the guest away from its dead node. Idempotent.
     pub fn take_guest(&self, root: &Sysroot, disks: DiskSharing) -> Result<()> {
-        let GuestMove {
-            id,
-            kind,
-            from,
-            to,
-            method,
-            ..
-        } = &self.planned;
+        let planned = &self.planned;
+        let GuestMove { id, from, to, .. } = planned;
         if disks != DiskSharing::Local {
             cias_platform::pmxcfs::write_shared(&taken_marker(root, from, *id), "")?;
         }
         self.write(root)?;
 
-        let old_config = kind.config_file(from, *id);
-        if root.try_exists(&old_config)? {
-            if *method == MoveMethod::Shared {
-                reassign(root, *kind, *id, from, to)?;
+        if root.try_exists(&planned.old_config())? {
+            if planned.method == MoveMethod::Shared {
+                reassign(root, planned.kind, *id, from, to)?;
             } else {
                 // The restore needs the guest's id to be free.
-                files::rename(
-                    &root.path(&old_config),
-                    &root.path(&config::set_aside_file(*kind, from, *id)),
-                )?;
+                rename(root, &planned.old_config(), &self.aside_file())?;
             }
         }
         durability::sync_pmxcfs(root)
@@ -313,32 +296,22 @@ impl MoveRecord {
 
     /// Gives a guest that has not run on its new node back to the old one.
     pub fn undo(&self, root: &Sysroot) -> Result<()> {
-        let GuestMove {
-            id,
-            kind,
-            from,
-            to,
-            method,
-            ..
-        } = &self.planned;
-        let new_config = kind.config_file(to, *id);
-        let old_config = config::set_aside_file(*kind, from, *id);
+        let planned = &self.planned;
+        let GuestMove { id, from, to, .. } = planned;
+        let is_shared = planned.method == MoveMethod::Shared;
 
-        if *method == MoveMethod::Shared && root.try_exists(&new_config)? {
-            reassign(root, *kind, *id, to, from)?;
-        } else if *method != MoveMethod::Shared && root.try_exists(&old_config)? {
-            if root.try_exists(&new_config)? {
+        if is_shared && root.try_exists(&planned.new_config())? {
+            reassign(root, planned.kind, *id, to, from)?;
+        } else if !is_shared && root.try_exists(&self.aside_file())? {
+            if root.try_exists(&planned.new_config())? {
                 self.withdraw_restored_config(root)?;
             }
             if config::find_guest(root, *id)?.is_none() {
-                files::rename(
-                    &root.path(&old_config),
-                    &root.path(&kind.config_file(from, *id)),
-                )?;
+                rename(root, &self.aside_file(), &planned.old_config())?;
             }
         }
 
-        if root.try_exists(&kind.config_file(from, *id))? {
+        if root.try_exists(&planned.old_config())? {
             files::remove(&taken_marker(root, from, *id))?;
         }
         durability::sync_pmxcfs(root)
@@ -346,7 +319,7 @@ impl MoveRecord {
 
     fn withdraw_restored_config(&self, root: &Sysroot) -> Result<()> {
         let GuestMove { id, kind, to, .. } = &self.planned;
-        let file = kind.config_file(to, *id);
+        let file = self.planned.new_config();
         // The administrator may have given the free id to a new guest.
         let previous = GuestConfig::read(root, &self.aside_file())?;
         if !archive::is_same_guest(&previous, &GuestConfig::read(root, &file)?) {
@@ -357,11 +330,12 @@ impl MoveRecord {
             return files::remove(&root.path(&file));
         }
         // The new node then sets the restored disks aside, so that they block no later migration.
-        files::rename(
-            &root.path(&file),
-            &root.path(&config::set_aside_file(*kind, to, *id)),
-        )
+        rename(root, &file, &config::set_aside_file(*kind, to, *id))
     }
+}
+
+fn rename(root: &Sysroot, from: &str, to: &str) -> Result<()> {
+    files::rename(&root.path(from), &root.path(to))
 }
 
 /// Moves the configuration of a guest to the node `to`, which must be able to reach its disks.
@@ -377,10 +351,7 @@ fn reassign(root: &Sysroot, kind: GuestKind, id: u32, from: &str, to: &str) -> R
             }
         }
     }
-    files::rename(
-        &root.path(&kind.config_file(from, id)),
-        &root.path(&kind.config_file(to, id)),
-    )
+    rename(root, &kind.config_file(from, id), &kind.config_file(to, id))
 }
 
 /// Cancels the restores of the guests of `node`, which is back, unless their copy is ready to
@@ -401,10 +372,7 @@ pub fn cancel_restores(root: &Sysroot, node: &str) -> Result<Vec<u32>> {
             continue;
         }
 
-        files::rename(
-            &root.path(&record.aside_file()),
-            &root.path(&kind.config_file(node, id)),
-        )?;
+        rename(root, &record.aside_file(), &planned.old_config())?;
         if planned.stays_off {
             record
                 .failed(&format!("stays on {node}, which has come back"))

@@ -18,20 +18,14 @@ pub(super) fn on_old_node(
     error: &Error,
 ) -> Result<MoveRecord> {
     let root = &system.root;
-    let &GuestMove {
-        id,
-        kind,
-        ref from,
-        ref to,
-        ..
-    } = &record.planned;
+    let GuestMove { id, kind, .. } = record.planned;
+    let GuestMove { from, to, .. } = &record.planned;
+    let why = format!("has not gone to {to}: {error:#}");
+
     if let Some(copy) = &record.replaced_copy {
         revert_steps::cancel_setting_aside(system, from, kind, id, &copy.name)?;
         if record.owner(root)?.is_none() {
-            return Ok(to_replaced_copy(
-                record,
-                format!("has not gone to {to}: {error:#}"),
-            ));
+            return Ok(to_replaced_copy(record, why));
         }
     }
     if record.owner(root)?.as_ref() != Some(from) {
@@ -65,7 +59,7 @@ pub(super) fn on_old_node(
         Ok(()) => format!("it stays on {from}"),
         Err(error) => format!("it DID NOT START on {from} either: {error:#}"),
     };
-    Ok(record.failed(&format!("has not gone to {to}: {error:#}; {state}")))
+    Ok(record.failed(&format!("{why}; {state}")))
 }
 
 /// The new node has failed to make `copy` the guest.

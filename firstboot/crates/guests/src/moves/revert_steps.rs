@@ -1,12 +1,12 @@
 //! What the two nodes do when a guest goes back to a copy that was set aside.
 
 use anyhow::Result;
-use cias_host::files;
 use cias_host::outcome::ErrorClass;
 use cias_host::system::{Sysroot, System};
 use cias_platform::guests::GuestKind;
 use cias_platform::guests::config::{self, GuestConfig};
 
+use super::rename;
 use crate::local::control;
 use crate::set_aside::{self, SetAsideCopy};
 
@@ -39,7 +39,7 @@ pub(super) fn set_present_copy_aside(
 
     let _lock = set_aside::lock(root)?;
     if !is_resumed {
-        files::rename(&root.path(&file), &root.path(&aside))?;
+        rename(root, &file, &aside)?;
     } else if !root.try_exists(&aside)? {
         return set_aside::find(root, name);
     }
@@ -62,10 +62,7 @@ pub(super) fn cancel_setting_aside(
         return Ok(());
     }
     set_aside::cancel(system, name)?;
-    files::rename(
-        &root.path(&aside),
-        &root.path(&kind.config_file(own_name, id)),
-    )
+    rename(root, &aside, &kind.config_file(own_name, id))
 }
 
 /// Makes the copy with this name, which this node has, the guest again.

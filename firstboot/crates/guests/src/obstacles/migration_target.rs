@@ -14,7 +14,7 @@ use cias_platform::guests::config::{self, GuestConfig};
 use cias_platform::guests::volume::{LOCAL_STORAGE_PATH, VolumeLocation, VolumeRole};
 use cias_platform::storage_status;
 
-use crate::restore;
+use crate::{GuestMove, restore};
 
 /// Prints which of the paths on standard input exist. It needs only a shell, so the target may run
 /// any version of this program.
@@ -23,37 +23,26 @@ const LIST_EXISTING_SCRIPT: &str = r#"while IFS= read -r p; do if [ -e "$p" ] ||
 /// The extensions of the files that Proxmox VE takes for disk images.
 const IMAGE_EXTENSIONS: [&str; 3] = [".raw", ".qcow2", ".vmdk"];
 
-/// Refuses if migrating the guest `id` from this node would overwrite something on `target`.
-pub(crate) fn check(
-    system: &System,
-    kind: GuestKind,
-    id: u32,
-    own_name: &str,
-    target: &ClusterPeer,
-) -> Result<()> {
-    refuse_during_restore(system, id, &target.name)?;
-    refuse_inactive_storage(&system.root, &kind.config_file(own_name, id), &target.name)?;
-    let copied = copied_paths(&system.root, kind, id, own_name)?;
+/// Refuses if a migration from this node would overwrite something on its `target`.
+pub(crate) fn check(system: &System, planned: &GuestMove, target: &ClusterPeer) -> Result<()> {
+    refuse_during_restore(system, planned.id, &target.name)?;
+    refuse_inactive_storage(&system.root, &planned.old_config(), &target.name)?;
+    let copied = copied_paths(&system.root, planned)?;
     if copied.is_empty() {
         return Ok(());
     }
-    refuse_existing(system, id, &copied, target)
+    refuse_existing(system, planned.id, &copied, target)
 }
 
 /// Like [`check`], for a target of which only the name is known.
-pub(crate) fn check_by_name(
-    system: &System,
-    kind: GuestKind,
-    id: u32,
-    own_name: &str,
-    target: &str,
-) -> Result<()> {
-    refuse_during_restore(system, id, target)?;
-    let copied = copied_paths(&system.root, kind, id, own_name)?;
+pub(crate) fn check_by_name(system: &System, planned: &GuestMove) -> Result<()> {
+    let GuestMove { id, to, .. } = planned;
+    refuse_during_restore(system, *id, to)?;
+    let copied = copied_paths(&system.root, planned)?;
     if copied.is_empty() {
         return Ok(());
     }
-    refuse_existing(system, id, &copied, &peers::find(&system.root, target)?)
+    refuse_existing(system, *id, &copied, &peers::find(&system.root, to)?)
 }
 
 /// A cancelled restore runs to its end, and would then replace the configuration of a guest that
@@ -83,18 +72,13 @@ fn refuse_inactive_storage(root: &Sysroot, config_file: &str, target: &str) -> R
 
 /// Everything that the migration copies. For a VM that includes each local image with its id,
 /// attached or not.
-fn copied_paths(
-    root: &Sysroot,
-    kind: GuestKind,
-    id: u32,
-    own_name: &str,
-) -> Result<BTreeSet<String>> {
-    let guest = GuestConfig::read(root, &kind.config_file(own_name, id))?;
+fn copied_paths(root: &Sysroot, planned: &GuestMove) -> Result<BTreeSet<String>> {
+    let guest = GuestConfig::read(root, &planned.old_config())?;
     let disks = guest.volumes.iter().chain(&guest.snapshot_volumes);
     let disks = disks.filter(|volume| volume.is_local() && volume.role != VolumeRole::Cd);
     let mut paths: BTreeSet<String> = disks.filter_map(|disk| disk.path.clone()).collect();
 
-    if kind == GuestKind::Vm {
+    if planned.kind == GuestKind::Vm {
         let storages = config::read_storages(root)?;
         let local = storages
             .values()
@@ -103,7 +87,7 @@ fn copied_paths(
             .filter_map(|storage| storage.properties.get("path"))
             .map(String::as_str);
         for directory in directories.chain([LOCAL_STORAGE_PATH]) {
-            let images = format!("{directory}/images/{id}");
+            let images = format!("{directory}/images/{}", planned.id);
             for name in root.try_list_dir(&images)? {
                 if IMAGE_EXTENSIONS
                     .iter()

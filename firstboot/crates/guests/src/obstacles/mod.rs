@@ -165,14 +165,12 @@ pub fn objection_of_target(
     planned: &GuestMove,
     ignores_qemu: bool,
 ) -> Result<Option<String>> {
-    let GuestMove {
-        id, kind, from, to, ..
-    } = planned;
+    let to = &planned.to;
     if !Members::read(&system.root)?.is_some_and(|members| members.is_online(to)) {
         return Ok(Some(format!("{to} is offline in Proxmox VE")));
     }
     let target = peers::find(&system.root, to)?;
-    match migration_target::check(system, *kind, *id, from, &target) {
+    match migration_target::check(system, planned, &target) {
         Err(error) if ErrorClass::of(&error) == ErrorClass::Refused => {
             Ok(Some(format!("{error:#}")))
         }

@@ -110,8 +110,7 @@ pub(super) fn objection(
 /// A VM that starts again needs only the machine type that its configuration pins. One that keeps
 /// running keeps its type, which by default is that of the QEMU that has booted it.
 fn needed_by(root: &Sysroot, planned: &GuestMove) -> Result<Option<QemuVersion>> {
-    let file = planned.kind.config_file(&planned.from, planned.id);
-    let settings = GuestSettings::read(root, planned.kind, &file)?;
+    let settings = GuestSettings::read(root, planned.kind, &planned.old_config())?;
     let pinned = settings.get("machine").and_then(QemuVersion::of_machine);
     if planned.method != MoveMethod::MigrateLive {
         return Ok(pinned);

@@ -72,6 +72,10 @@ fn stays_down(kind: ObstacleKind, cause: impl Into<String>, remedy: impl Into<St
     Fate::StaysDown(Obstacle::new(kind, cause, remedy))
 }
 
+fn uncertain(kind: ObstacleKind, cause: impl Into<String>, remedy: impl Into<String>) -> Fate {
+    Fate::Uncertain(Obstacle::new(kind, cause, remedy))
+}
+
 fn takeover_is_off() -> Fate {
     stays_down(
         ObstacleKind::Site,
@@ -128,17 +132,14 @@ impl<'a> Restarter<'a> {
     /// The fates of those `guests` whose disks may be lost with their node.
     pub(super) fn fates_by_copies(&self, guests: &[Guest]) -> BTreeMap<u32, Fate> {
         let is_on_moosefs = |path: &String| Path::new(path).starts_with(MOOSEFS_MOUNT_POINT);
-        let obstacle = Obstacle::new(
-            Circumstance,
-            "MooseFS keeps only one copy",
-            "raise `moosefs.goal`",
-        );
+        let remedy = "raise `moosefs.goal`";
+        let fate = uncertain(Circumstance, "MooseFS keeps only one copy", remedy);
         guests
             .iter()
             .filter(|it| {
                 self.site.moosefs.goal == 1 && it.config.disk_paths.iter().any(is_on_moosefs)
             })
-            .map(|it| (it.config.id, Fate::Uncertain(obstacle.clone())))
+            .map(|it| (it.config.id, fate.clone()))
             .collect()
     }
 
@@ -163,16 +164,13 @@ impl<'a> Restarter<'a> {
             is_ours && pools.iter().any(|it| it.name == pool)
         });
 
-        let obstacle = Obstacle::new(
-            Circumstance,
-            format!("Ceph has too few copies or monitors without {node}"),
-            "see `ceph status`",
-        );
+        let cause = format!("Ceph has too few copies or monitors without {node}");
+        let fate = uncertain(Circumstance, cause, "see `ceph status`");
         let mut fates = BTreeMap::new();
         for Guest { config, .. } in guests {
             let mut storages = config.volumes.iter().filter_map(|it| it.storage.as_ref());
             if storages.any(|name| blocked.contains_key(name)) {
-                fates.insert(config.id, Fate::Uncertain(obstacle.clone()));
+                fates.insert(config.id, fate.clone());
             }
         }
         Ok(fates)
@@ -269,11 +267,7 @@ impl<'a> Restarter<'a> {
     fn ask_master(&self, guest: &Guest) -> Fate {
         let config = &guest.config;
         if self.cluster.rgmanager_guests.contains(&config.id) {
-            return Fate::Uncertain(Obstacle::new(
-                Circumstance,
-                "it is left to rgmanager",
-                "see `clustat`",
-            ));
+            return uncertain(Circumstance, "it is left to rgmanager", "see `clustat`");
         }
         let nodes = self.cluster.nodes.len();
         let is_small =
@@ -337,11 +331,11 @@ impl<'a> Restarter<'a> {
                 || ha.status.is_moving(config.kind, id)
                 || (*is_gateway && !protected.is_empty());
             let fate = if let Some(unknown) = ha.status.unknown_about(id) {
-                Fate::Uncertain(Obstacle::new(
+                uncertain(
                     ObstacleKind::Site,
                     format!("CIAS does not know {unknown}"),
                     "see `ha-manager status`, and look for a newer release of CIAS",
-                ))
+                )
             } else if is_protected && ha.is_active {
                 continue;
             } else if *is_gateway {
@@ -359,11 +353,7 @@ impl<'a> Restarter<'a> {
                 )
             } else {
                 let cause = format!("ha-manager has not taken charge on {node}");
-                Fate::Uncertain(Obstacle::new(
-                    Unarmed,
-                    cause,
-                    "if that lasts, see `ha-manager status`",
-                ))
+                uncertain(Unarmed, cause, "if that lasts, see `ha-manager status`")
             };
             fates.insert(id, fate);
         }
@@ -385,12 +375,8 @@ impl<'a> Restarter<'a> {
             return Ok(Some(stays_down(Circumstance, DISARMED_CAUSE, remedy)));
         }
         let Some(view) = self.view else {
-            let obstacle = Obstacle::new(
-                Circumstance,
-                "the election daemon does not answer",
-                "see `cias doctor`",
-            );
-            return Ok(Some(Fate::Uncertain(obstacle)));
+            let cause = "the election daemon does not answer";
+            return Ok(Some(uncertain(Circumstance, cause, "see `cias doctor`")));
         };
 
         let stays = |name: &str| name != node && self.members.is_online(name);
@@ -403,21 +389,15 @@ impl<'a> Restarter<'a> {
             )));
         }
         if !self.has_master_without(node) {
-            let obstacle = Obstacle::new(
-                Circumstance,
-                format!(
-                    "{}the other nodes can elect no Master",
-                    self.condition(node)
-                ),
-                "see `cias doctor`",
-            );
+            let condition = self.condition(node);
+            let cause = format!("{condition}the other nodes can elect no Master");
+            let obstacle = Obstacle::new(Circumstance, cause, "see `cias doctor`");
             // ha-manager needs no Master, but MooseFS does.
-            let fate = if self.is_ha_manager() {
-                Fate::Uncertain
+            return Ok(Some(if self.is_ha_manager() {
+                Fate::Uncertain(obstacle)
             } else {
-                Fate::StaysDown
-            };
-            return Ok(Some(fate(obstacle)));
+                Fate::StaysDown(obstacle)
+            }));
         }
 
         let is_fenced = running::last_heartbeat(view, node).is_some_and(|it| it.is_fenced)

@@ -11,6 +11,7 @@ use cias_host::system::Sysroot;
 use cias_platform::cluster::liveness;
 use cias_platform::guests::config::{self, GuestConfig};
 use cias_platform::guests::{GuestKind, local};
+use cias_platform::json_file::{JsonFile, Lenient, Replaceable};
 use cias_platform::pmxcfs;
 
 use crate::takeover::absence;
@@ -34,11 +35,8 @@ impl RunningGuests {
                 vms.retain(|id| heartbeat.fencing_class(*id) != FencingClass::BackupOnly);
                 vms
             })
-            .or_else(|| root.read_json(&vms_file(node)));
-        let containers = match root.try_read_json(&containers_file(node)) {
-            Err(error) if error.is::<serde_json::Error>() => None,
-            read => read?,
-        };
+            .or_else(|| vms_file(node).read(root));
+        let containers = containers_file(node).read(root)?;
         Ok(Self { vms, containers })
     }
 
@@ -78,9 +76,9 @@ pub(crate) fn vms_of(root: &Sysroot, node: &str, heartbeat: &Heartbeat) -> BTree
         GuestConfig::read(root, &config::vm_config_file(node, *id))
             .is_ok_and(|it| it.starts_at_boot)
     };
-    let all = root.read_json(&vms_file(node)).unwrap_or_else(|| {
+    let all = vms_file(node).read(root).unwrap_or_else(|| {
         let owned = config::vms_of_node(root, node).unwrap_or_default();
-        owned.into_iter().filter(starts_at_boot).collect::<Vec<_>>()
+        owned.into_iter().filter(starts_at_boot).collect()
     });
     vms.extend(all.into_iter().filter(|id| is_omitted(heartbeat, *id)));
     vms
@@ -94,9 +92,9 @@ pub(super) fn is_omitted(heartbeat: &Heartbeat, id: u32) -> bool {
 /// Tells the other nodes which guests run here. Does nothing without quorum.
 pub fn publish(root: &Sysroot, own_name: &str) -> Result<()> {
     let vms = local::guests_with_processes(root, GuestKind::Vm);
-    publish_list(root, &vms_file(own_name), &vms)?;
+    publish_list(root, vms_file(own_name).path(), &vms)?;
     let containers = local::containers_with_processes(root);
-    publish_list(root, &containers_file(own_name), &containers)
+    publish_list(root, containers_file(own_name).path(), &containers)
 }
 
 fn publish_list(root: &Sysroot, file: &str, ids: &BTreeSet<u32>) -> Result<()> {
@@ -107,10 +105,10 @@ fn publish_list(root: &Sysroot, file: &str, ids: &BTreeSet<u32>) -> Result<()> {
     pmxcfs::write_shared(&root.path(file), list)
 }
 
-fn vms_file(node: &str) -> String {
-    pmxcfs::path(&format!("nodes/{node}/cias-vms.json"))
+fn vms_file(node: &str) -> JsonFile<BTreeSet<u32>, Lenient> {
+    JsonFile::shared_at(pmxcfs::path(&format!("nodes/{node}/cias-vms.json")))
 }
 
-fn containers_file(node: &str) -> String {
-    pmxcfs::path(&format!("nodes/{node}/cias-containers.json"))
+fn containers_file(node: &str) -> JsonFile<BTreeSet<u32>, Replaceable> {
+    JsonFile::shared_at(pmxcfs::path(&format!("nodes/{node}/cias-containers.json")))
 }

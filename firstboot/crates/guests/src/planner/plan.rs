@@ -88,6 +88,16 @@ impl GuestMove {
     pub fn is_in_place(&self) -> bool {
         self.from == self.to
     }
+
+    /// The guest's configuration while it belongs to the old node.
+    pub(crate) fn old_config(&self) -> String {
+        self.kind.config_file(&self.from, self.id)
+    }
+
+    /// The guest's configuration once it belongs to the new node.
+    pub(crate) fn new_config(&self) -> String {
+        self.kind.config_file(&self.to, self.id)
+    }
 }
 
 /// Why a guest is left as it is.

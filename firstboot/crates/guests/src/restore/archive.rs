@@ -13,7 +13,7 @@ use cias_platform::backup_server::ServerBackup;
 use cias_platform::guests::config::{self, DiskSharing, GuestConfig};
 use cias_platform::guests::volume::{NAS_MOUNT_DIR, VolumeRole};
 use cias_platform::guests::{GuestKind, vma};
-use cias_storage::backup::{self, archive_names, site_storage};
+use cias_storage::backup::{self, LOCAL_GATEWAY_ARCHIVE, archive_names, site_storage};
 use cias_storage::moosefs::mount_point::MFS_MOUNT_POINT;
 
 use crate::gateway::monitor;
@@ -58,14 +58,8 @@ pub struct BackupArchive {
 }
 
 /// The finished archives with a guest's id on `MooseFS` and on each NAS that answers, the newest
-/// first. For the site's `gateway`, this node's own copy comes before them. Only file names are
-/// read.
-pub(crate) fn candidates(
-    root: &Sysroot,
-    kind: GuestKind,
-    id: u32,
-    gateway: Option<u32>,
-) -> Vec<String> {
+/// first. Only file names are read.
+fn candidates(root: &Sysroot, kind: GuestKind, id: u32) -> Vec<String> {
     let _muted = cias_host::logging::mute();
     let runner = cias_platform::programs::quiet_runner();
     let system = System::new(root.clone(), &runner);
@@ -92,10 +86,7 @@ pub(crate) fn candidates(
     }
     sort_newest_first(root, &mut paths);
 
-    local_gateway_archive(root, kind, id, gateway)
-        .into_iter()
-        .chain(paths)
-        .collect()
+    paths
 }
 
 /// The directory that `backup.storage` names counts as a NAS, wherever it is mounted.
@@ -147,37 +138,24 @@ pub fn require_listable(system: &System, own_name: &str) -> Result<()> {
     Ok(())
 }
 
-/// The newest of the [`candidates`] and the backup server's backups. For the gateway this does not
-/// wait for `MooseFS`.
-pub(crate) fn newest(
-    root: &Sysroot,
-    kind: GuestKind,
-    id: u32,
-    gateway: Option<u32>,
-) -> Option<String> {
-    local_gateway_archive(root, kind, id, gateway).or_else(|| {
-        let runner = cias_platform::programs::quiet_runner();
-        let system = System::new(root.clone(), &runner);
-        // The restore asks the server again, and stops if that fails.
-        let mut paths = server_candidates(&system, kind, id).unwrap_or_default();
-        paths.extend(candidates(root, kind, id, gateway));
-        sort_newest_first(root, &mut paths);
-        paths.into_iter().next()
-    })
+/// The newest of the [`candidates`] and the backup server's backups. For the gateway VM, this node's
+/// own copy comes before them, so that nothing waits for `MooseFS`.
+pub(crate) fn newest(root: &Sysroot, kind: GuestKind, id: u32, is_gateway: bool) -> Option<String> {
+    if has_local_copy(root, kind, is_gateway) {
+        return Some(LOCAL_GATEWAY_ARCHIVE.to_owned());
+    }
+
+    let runner = cias_platform::programs::quiet_runner();
+    let system = System::new(root.clone(), &runner);
+    // The restore asks the server again, and stops if that fails.
+    let mut paths = server_candidates(&system, kind, id).unwrap_or_default();
+    paths.extend(candidates(root, kind, id));
+    sort_newest_first(root, &mut paths);
+    paths.into_iter().next()
 }
 
-fn local_gateway_archive(
-    root: &Sysroot,
-    kind: GuestKind,
-    id: u32,
-    gateway: Option<u32>,
-) -> Option<String> {
-    let is_gateway = kind == GuestKind::Vm && gateway == Some(id);
-    if is_gateway && root.exists(backup::LOCAL_GATEWAY_ARCHIVE) {
-        Some(backup::LOCAL_GATEWAY_ARCHIVE.to_owned())
-    } else {
-        None
-    }
+fn has_local_copy(root: &Sysroot, kind: GuestKind, is_gateway: bool) -> bool {
+    kind == GuestKind::Vm && is_gateway && root.exists(LOCAL_GATEWAY_ARCHIVE)
 }
 
 fn sort_newest_first(root: &Sysroot, paths: &mut [String]) {
@@ -199,11 +177,7 @@ pub fn path_with_age(root: &Sysroot, path: &str) -> String {
         return format!("{path} (age unknown)");
     };
 
-    let minutes = SystemTime::now()
-        .duration_since(made)
-        .unwrap_or_default()
-        .as_secs()
-        / 60;
+    let minutes = made.elapsed().unwrap_or_default().as_secs() / 60;
     match minutes {
         0..2 => format!("{path} (less than 2 minutes old)"),
         2..120 => format!("{path} ({minutes} minutes old)"),
@@ -224,7 +198,7 @@ pub fn backup_time(root: &Sysroot, path: &str) -> Option<SystemTime> {
         .metadata()
         .and_then(|file| file.modified())
         .ok()?;
-    let original_name = if path == backup::LOCAL_GATEWAY_ARCHIVE {
+    let original_name = if path == LOCAL_GATEWAY_ARCHIVE {
         backup::source_of_local_copy(root)
     } else {
         Some(path.to_owned())
@@ -305,16 +279,16 @@ impl ArchiveChooser<'_> {
         };
 
         // The gateway's restore must not depend on MooseFS.
-        if let Some(archive) =
-            local_gateway_archive(root, *kind, *id, self.gateway).and_then(|path| accept(&path))
+        if has_local_copy(root, *kind, self.gateway == Some(*id))
+            && let Some(archive) = accept(LOCAL_GATEWAY_ARCHIVE)
         {
             return Ok(archive);
         }
 
-        let mut paths = candidates(root, *kind, *id, None);
+        let mut paths = candidates(root, *kind, *id);
         paths.extend(server_candidates(self.system, *kind, *id)?);
         if let Some(planned) = planned
-            && planned != backup::LOCAL_GATEWAY_ARCHIVE
+            && planned != LOCAL_GATEWAY_ARCHIVE
             && !paths.iter().any(|path| path == planned)
         {
             paths.push(planned.to_owned());

@@ -47,10 +47,7 @@ pub(crate) fn merge_vm(
         if is_obsolete || is_former_template || key.starts_with("unused") {
             continue;
         }
-        let Some(disk) = current
-            .volumes_with_role(VolumeRole::Disk)
-            .find(|disk| disk.key == key)
-        else {
+        let Some(disk) = disk_at(current, key) else {
             lines.push(line.to_owned());
             continue;
         };
@@ -159,6 +156,12 @@ fn disk_at<'c>(guest: &'c GuestConfig, key: &str) -> Option<&'c Volume> {
         .find(|disk| disk.key == key)
 }
 
+fn disk_named<'c>(guest: &'c GuestConfig, name: &str) -> Option<&'c Volume> {
+    guest
+        .volumes_with_role(VolumeRole::Disk)
+        .find(|disk| disk.name == name)
+}
+
 /// The restored copy of `disk`, which may have been given another key or another storage since the
 /// backup.
 fn restored_copy_of<'r>(
@@ -170,20 +173,14 @@ fn restored_copy_of<'r>(
     let Some(archived) = archived else {
         return disk_at(restored, &disk.key);
     };
-    if let Some(original) = archived
-        .volumes_with_role(VolumeRole::Disk)
-        .find(|original| original.name == disk.name)
-    {
+    if let Some(original) = disk_named(archived, &disk.name) {
         return disk_at(restored, &original.key);
     }
 
     // The disk has a new name. The archived disk with its key is its predecessor, unless that is
     // attached elsewhere now.
     let predecessor = disk_at(archived, &disk.key)?;
-    let has_other_key_now = current
-        .volumes_with_role(VolumeRole::Disk)
-        .any(|other| other.name == predecessor.name);
-    if has_other_key_now {
+    if disk_named(current, &predecessor.name).is_some() {
         return None;
     }
     disk_at(restored, &disk.key)

@@ -145,9 +145,9 @@ fn the_age_is_that_of_the_backup_and_not_of_a_later_copy() {
         &format!("vzdump-qemu-100-{}.vma 0", time.replace('Z', "")),
     );
     assert!(archive::path_with_age(&root, backup::LOCAL_GATEWAY_ARCHIVE).ends_with("(9 days old)"));
-    let newest = |gateway| archive::newest(&root, GuestKind::Vm, 100, gateway);
+    let newest = |is_gateway| archive::newest(&root, GuestKind::Vm, 100, is_gateway);
     assert_eq!(
-        [newest(Some(100)), newest(None)],
+        [newest(true), newest(false)],
         [Some(backup::LOCAL_GATEWAY_ARCHIVE.to_owned()), None]
     );
 }
@@ -719,7 +719,7 @@ fn a_container_is_restored_under_the_same_rules_and_into_no_existing_directory()
         let root = tree.root();
         put(&root, archive, "");
         files::create_dir(&root.path(existing), 0o755).unwrap();
-        let planned = archive::newest(&root, GuestKind::OpenVz, 101, None).unwrap();
+        let planned = archive::newest(&root, GuestKind::OpenVz, 101, false).unwrap();
         take(
             &root,
             own,

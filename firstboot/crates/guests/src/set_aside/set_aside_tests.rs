@@ -38,6 +38,10 @@ fn set_up_returning_node(root: &Sysroot) {
         .for_each(|file| put(root, file, "newest"));
 }
 
+fn migration() -> GuestMove {
+    GuestMove::new(101, "a", "b", MoveMethod::Migrate)
+}
+
 fn target() -> ClusterPeer {
     ClusterPeer {
         name: "b".to_owned(),
@@ -243,8 +247,7 @@ fn a_migration_is_refused_while_the_target_restores_the_same_number() {
         "virtio0: a_mfs:101/data.raw\n",
     );
     let fake = Fake::default();
-    let check =
-        || migration_target::check(&fake.on(root.clone()), GuestKind::Vm, 101, "a", &target());
+    let check = || migration_target::check(&fake.on(root.clone()), &migration(), &target());
     check().unwrap();
     assert!(
         fake.lines().is_empty(),
@@ -281,7 +284,7 @@ fn a_migration_needs_the_target_to_confirm_that_it_has_none_of_the_files() {
     put(&root, DISK, "");
     let check = |answer: &str| {
         let fake = Fake::default().prints("ssh", answer);
-        migration_target::check(&fake.on(root.clone()), GuestKind::Vm, 101, "a", &target())
+        migration_target::check(&fake.on(root.clone()), &migration(), &target())
     };
 
     check("Welcome\nchecked\n").unwrap();
@@ -452,8 +455,7 @@ fn a_migration_does_not_begin_while_a_directory_is_unreadable() {
     let fake = Fake::default();
     for directory in ["/var/lib/vz/images/101", "/etc/pve/nodes/b"] {
         let system = fake.on(tree.root().hiding(directory));
-        let error =
-            migration_target::check(&system, GuestKind::Vm, 101, "a", &target()).unwrap_err();
+        let error = migration_target::check(&system, &migration(), &target()).unwrap_err();
         assert!(error.to_string().contains(directory), "{error}");
     }
 }

@@ -54,7 +54,6 @@ pub fn decide(reply: &OwnershipReply, present: &PresentGuests, may_wait: bool) -
         owned,
         taken,
         superseded,
-        ..
     } = &reply.ownership;
 
     let was_here = |id: &u32| {
@@ -81,14 +80,8 @@ pub fn decide(reply: &OwnershipReply, present: &PresentGuests, may_wait: bool) -
 /// formed a cluster apart from the Master. It gets no lease, because Proxmox VE could start those
 /// guests there at any time.
 pub fn stale_guests(reply: &OwnershipReply, listed_here: &BTreeSet<u32>) -> BTreeSet<u32> {
-    let GuestOwnership {
-        taken, superseded, ..
-    } = &reply.ownership;
-    taken
-        .union(superseded)
-        .copied()
-        .filter(|id| listed_here.contains(id))
-        .collect()
+    let moved = &reply.ownership.taken | &reply.ownership.superseded;
+    &moved & listed_here
 }
 
 #[cfg(test)]
