@@ -107,6 +107,13 @@ impl<'a> RpcChannel<'a> {
         }
     }
 
+    /// Receives a stream that is short enough for memory.
+    pub(crate) fn receive_bytes(&mut self) -> Result<Vec<u8>> {
+        let mut bytes = Vec::new();
+        self.receive_stream(&mut bytes)?;
+        Ok(bytes)
+    }
+
     fn write_record(&mut self, record: &[u8]) -> Result<()> {
         self.records
             .write_record(record)

@@ -1,19 +1,19 @@
 //! The requests that a node's failover manager answers, for other nodes and for commands such as
-//! `cias switch`. [`Client`] and [`Handler`] are the two ends, with one typed method for each
-//! request.
+//! `cias switch`. [`Client`] has one typed method for each, and `manager::rpc_server` is the other
+//! end.
 //!
 //! A connection carries one request. ssh is not used, because its keys are in `/etc/pve`, which
 //! hangs while a node dies.
 
-use std::io::Write;
 use std::net::Ipv4Addr;
+use std::path::Path;
 
 use anyhow::{Result, anyhow};
 use cias_election::founder::MachineId;
 use cias_guests::Plan;
 use cias_guests::takeover::ownership_check::OwnershipReply;
-use cias_host::failpoint;
-use cias_storage::moosefs::history::{LocalMetadata, MetadataSummary};
+use cias_host::{failpoint, files};
+use cias_storage::moosefs::history::MetadataSummary;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -21,86 +21,32 @@ use crate::channel::{KeepWaiting, RpcChannel};
 
 /// A request as it is sent. Nodes of other releases read it, so no variant may be renamed.
 #[derive(Debug, Serialize, Deserialize)]
-enum Request {
+pub(crate) enum Request {
+    /// Which metadata the node has.
     Summary,
     /// The summary is followed by four streams: the metadata file, the change log, the lines that
     /// unlock chunks, and the sessions.
     Metadata,
+    /// Gives keepalived the priority that beats all other nodes, or its own priority back.
     Manual(bool),
+    /// Takes over from a Master that shuts down.
     TakeRole,
+    /// On the Master: which guests belong to this node.
     Guests(MachineId),
-    /// Followed by a stream with the plan that the administrator has confirmed.
+    /// On the Master: counts the node of this name as powered off. Followed by a stream with the plan
+    /// that the administrator has confirmed.
     DeadWithPlan(String),
+    /// On the Master: restores the guests that have a local disk on the node of this name, if that is
+    /// due.
     Restore(String),
+    /// Succeeds if the receiver has taken no guest from this node.
     Untouched(MachineId),
 }
 
 /// A reply as it is sent: the value, or the text of the other node's error.
 pub(crate) type Reply<T> = Result<T, String>;
 
-/// The server's end.
-pub(crate) trait Handler {
-    /// This node's metadata.
-    fn metadata(&self) -> Result<LocalMetadata>;
-
-    /// Gives keepalived the priority that beats all other nodes, or its own priority back.
-    fn set_manual_priority(&self, is_manual: bool) -> Result<()>;
-
-    /// Takes over from a Master that shuts down.
-    fn take_role(&self) -> Result<()>;
-
-    /// On the Master: which guests belong to `node`.
-    fn guest_ownership(&self, node: MachineId) -> Result<OwnershipReply>;
-
-    /// On the Master: counts the node `name` as powered off.
-    fn declare_dead(&self, name: &str, shown: Plan) -> Result<()>;
-
-    /// On the Master: restores the guests that have a local disk on the node `name`, if that is
-    /// due.
-    fn restore_local_guests(&self, name: &str) -> Result<()>;
-
-    /// Succeeds if this node has taken no guest from `node`.
-    fn confirm_no_guest_taken(&self, node: MachineId) -> Result<()>;
-}
-
-/// Reads one request and answers it. An error of the `handler` is sent to the client.
-pub(crate) fn serve(handler: &impl Handler, channel: &mut RpcChannel) -> Result<()> {
-    match channel.receive_json()? {
-        Request::Summary => reply(channel, handler.metadata().map(|metadata| metadata.summary)),
-        Request::Metadata => match handler.metadata() {
-            Ok(metadata) => send_metadata(channel, metadata),
-            Err(error) => reply::<MetadataSummary>(channel, Err(error)),
-        },
-        Request::Manual(is_manual) => reply(channel, handler.set_manual_priority(is_manual)),
-        Request::TakeRole => reply(channel, handler.take_role()),
-        Request::Guests(node) => reply(channel, handler.guest_ownership(node)),
-        Request::DeadWithPlan(name) => {
-            let mut json = Vec::new();
-            channel.receive_stream(&mut json)?;
-            reply(
-                channel,
-                handler.declare_dead(&name, serde_json::from_slice(&json)?),
-            )
-        }
-        Request::Restore(name) => reply(channel, handler.restore_local_guests(&name)),
-        Request::Untouched(node) => reply(channel, handler.confirm_no_guest_taken(node)),
-    }
-}
-
-fn reply<T: Serialize>(channel: &mut RpcChannel, result: Result<T>) -> Result<()> {
-    let reply: Reply<T> = result.map_err(|error| format!("{error:#}"));
-    channel.send_json(&reply)
-}
-
-fn send_metadata(channel: &mut RpcChannel, metadata: LocalMetadata) -> Result<()> {
-    reply(channel, Ok(metadata.summary))?;
-    channel.send_stream(metadata.base)?;
-    channel.send_stream(metadata.changes.reader())?;
-    channel.send_stream(metadata.changes.unlocks()?.as_slice())?;
-    channel.send_stream(metadata.sessions.as_slice())
-}
-
-/// The client's end. Each method is described in [`Handler`].
+/// The client's end. Each method is described at its [`Request`].
 pub(crate) struct Client<'a> {
     channel: RpcChannel<'a>,
 }
@@ -121,11 +67,16 @@ impl<'a> Client<'a> {
         self.call(&Request::Summary)
     }
 
-    pub(crate) fn download_metadata(mut self) -> Result<MetadataDownload<'a>> {
+    /// The metadata file is written to `base`, and the later changes to `log`.
+    pub(crate) fn download_metadata(mut self, base: &Path, log: &Path) -> Result<FetchedMetadata> {
         let summary = self.call(&Request::Metadata)?;
-        Ok(MetadataDownload {
-            channel: self.channel,
+        for path in [base, log] {
+            files::write_with(path, 0o640, |file| self.channel.receive_stream(file))?;
+        }
+        Ok(FetchedMetadata {
             summary,
+            unlocks: self.channel.receive_bytes()?,
+            sessions: self.channel.receive_bytes()?,
         })
     }
 
@@ -160,20 +111,11 @@ impl<'a> Client<'a> {
     }
 
     fn call<T: DeserializeOwned>(&mut self, request: &Request) -> Result<T> {
-        self.exchange(request)?.map_err(|reason| anyhow!(reason))
-    }
-
-    fn exchange<T: DeserializeOwned>(&mut self, request: &Request) -> Result<Reply<T>> {
         self.channel.send_json(request)?;
         failpoint::hit("request after");
-        self.channel.receive_json()
+        let reply: Reply<T> = self.channel.receive_json()?;
+        reply.map_err(|reason| anyhow!(reason))
     }
-}
-
-/// Metadata that another node has begun to send.
-pub(crate) struct MetadataDownload<'a> {
-    channel: RpcChannel<'a>,
-    summary: MetadataSummary,
 }
 
 /// Everything that comes with a metadata file and its log.
@@ -182,31 +124,6 @@ pub(crate) struct FetchedMetadata {
     /// Lines to append to the log that unlock every chunk that was being written.
     pub(crate) unlocks: Vec<u8>,
     pub(crate) sessions: Vec<u8>,
-}
-
-impl MetadataDownload<'_> {
-    /// The first call receives the metadata file, and the second its log.
-    pub(crate) fn receive_file(&mut self, file: &mut impl Write) -> Result<()> {
-        self.channel.receive_stream(file)
-    }
-
-    /// Receives all that follows those two files.
-    pub(crate) fn finish(mut self) -> Result<FetchedMetadata> {
-        let unlocks = self.receive_bytes()?;
-        let sessions = self.receive_bytes()?;
-
-        Ok(FetchedMetadata {
-            unlocks,
-            summary: self.summary,
-            sessions,
-        })
-    }
-
-    fn receive_bytes(&mut self) -> Result<Vec<u8>> {
-        let mut bytes = Vec::new();
-        self.channel.receive_stream(&mut bytes)?;
-        Ok(bytes)
-    }
 }
 
 #[cfg(test)]

@@ -256,12 +256,8 @@ format!("-I OUTPUT ! -d 127.0.0.1 -p tcp --dport {port} -m recent --rcheck --rso
     }
 
     fn write_list_command(&self, list: &str, command: &str) -> Result<()> {
-        files::write_kernel_file(
-            &self
-                .root
-                .path(&format!("{RECENT_LISTS_DIRECTORY}/cias-{list}")),
-            &format!("{command}\n"),
-        )
+        let file = format!("{RECENT_LISTS_DIRECTORY}/cias-{list}");
+        files::write_kernel_file(&self.root.path(&file), &format!("{command}\n"))
     }
 }
 
@@ -318,13 +314,8 @@ fn chain_rules() -> Vec<String> {
         }
     }
 
-    rules.extend(
-        [
-            "-A cias-in -j DROP",
-            "-A cias-out -m recent ! --rcheck --name cias-closed -j DROP",
-        ]
-        .map(String::from),
-    );
+    rules.push("-A cias-in -j DROP".to_owned());
+    rules.push("-A cias-out -m recent ! --rcheck --name cias-closed -j DROP".to_owned());
     rules
 }
 

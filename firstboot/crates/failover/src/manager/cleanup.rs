@@ -7,7 +7,6 @@ use anyhow::Result;
 use cias_guests::failover_context::lock;
 use cias_host::files;
 use cias_host::system::System;
-use cias_notify::Event;
 use cias_notify::event::EventKind;
 use cias_state::repeated_error::RepeatedError;
 use cias_storage::moosefs::rival::ChunkQuarantine;
@@ -66,7 +65,6 @@ fn notify_of_deletion(
     directory: &str,
     lost_list: &str,
 ) {
-    let site = &manager.node.site;
     let here = cias_notify::local_node(&system.root);
     let subject = format!("{} deletes old metadata with lost changes", here.node);
     let lines = [format!(
@@ -74,15 +72,8 @@ fn notify_of_deletion(
     )];
     let remedy = "nothing is to be done if you have checked the files in that list, which stays";
 
-    let event = Event::report(
-        EventKind::ChangesLost,
-        site,
-        &here,
-        &subject,
-        remedy,
-        &lines,
-    );
-    cias_notify::send_event(system, site, event);
+    let event = manager.event(EventKind::ChangesLost, &subject, remedy, &lines);
+    cias_notify::send_event(system, &manager.node.site, event);
 }
 
 #[cfg(test)]

@@ -14,7 +14,6 @@ use cias_storage::moosefs::metadata::METALOGGER_FILE;
 
 use super::metadata_sources::{self, MetadataSource};
 use super::{FailoverManager, follow};
-use crate::rpc::FetchedMetadata;
 use crate::shutdown::{FINAL_COPY_REQUEST, FINAL_COPY_TIMEOUT};
 
 /// The changes after the final base get a name that the metalogger does not use, so that no log is
@@ -65,22 +64,17 @@ fn fetch_final_metadata(
     }
 
     let incoming = history::create_incoming(root)?;
-    let FetchedMetadata {
-        summary, sessions, ..
-    } = metadata_sources::fetch(
-        manager,
-        (source.id, source.status),
-        &incoming.join(METALOGGER_FILE),
-        &incoming.join(FINAL_CHANGE_LOG),
-    )?;
+    let base = incoming.join(METALOGGER_FILE);
+    let log = incoming.join(FINAL_CHANGE_LOG);
+    let fetched = metadata_sources::fetch(manager, (source.id, source.status), &base, &log)?;
     ensure!(
-        summary.label.term == own_term,
+        fetched.summary.label.term == own_term,
         "{} has another history by now",
         source.status.name
     );
 
-    if !sessions.is_empty() {
-        files::write(&incoming.join(SESSION_FILES[1]), sessions, 0o640)?;
+    if !fetched.sessions.is_empty() {
+        files::write(&incoming.join(SESSION_FILES[1]), fetched.sessions, 0o640)?;
     }
 
     // All files belong to one history, so a power cut between two renames does no harm.

@@ -16,7 +16,6 @@ use cias_storage::moosefs::history::{self, HistoryLabel, SESSION_FILES};
 use cias_storage::moosefs::metadata::METALOGGER_FILE;
 
 use super::{FailoverManager, health, metadata_sources, quarantine};
-use crate::rpc::FetchedMetadata;
 
 /// Fetches the Master's history if this node has an older one.
 pub(super) fn follow_leader(manager: &Arc<FailoverManager>, view: &ElectorView) -> Result<()> {
@@ -44,18 +43,16 @@ pub(super) fn adopt_history_of(
     let incoming = history::create_incoming(root)?;
     let base = incoming.join(METALOGGER_FILE);
     let log = incoming.join("changelog_ml_back.0.mfs");
-    let FetchedMetadata {
-        summary, sessions, ..
-    } = metadata_sources::fetch(manager, (id, peer), &base, &log)?;
-    let label = summary.label;
+    let fetched = metadata_sources::fetch(manager, (id, peer), &base, &log)?;
+    let label = fetched.summary.label;
     ensure!(
         label.term > HistoryLabel::read(root)?.term,
         "{} has no newer history than this node",
         peer.name
     );
 
-    if !sessions.is_empty() {
-        files::write(&incoming.join(SESSION_FILES[1]), sessions, 0o640)?;
+    if !fetched.sessions.is_empty() {
+        files::write(&incoming.join(SESSION_FILES[1]), fetched.sessions, 0o640)?;
     }
 
     prepare_for_history(manager, system, &label)?;

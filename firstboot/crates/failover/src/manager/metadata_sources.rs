@@ -220,12 +220,18 @@ pub(super) fn fetch(
     log: &Path,
 ) -> Result<FetchedMetadata> {
     call_peer(manager, from, DOWNLOAD_GRACE, |client| {
-        let mut download = client.download_metadata()?;
-        for path in [base, log] {
-            files::write_with(path, 0o640, |file| download.receive_file(file))?;
-        }
-        download.finish()
+        client.download_metadata(base, log)
     })
+}
+
+/// This node's metadata. The caller holds the `metadata_lock`.
+pub(super) fn read_own(manager: &FailoverManager) -> Result<LocalMetadata> {
+    let root = &manager.node.root;
+    ensure!(
+        !history::is_unfinished(root),
+        "its metadata is half replaced"
+    );
+    history::read_local_metadata(root, &mut lock(&manager.log_index))
 }
 
 /// Like [`fetch`], for this node's own metadata. Its file need not be copied: `base` becomes a hard
@@ -237,10 +243,6 @@ pub(super) fn link_own(
 ) -> Result<FetchedMetadata> {
     let root = &manager.node.root;
     let _metadata_lock = lock(&manager.metadata_lock);
-    ensure!(
-        !history::is_unfinished(root),
-        "its metadata is half replaced"
-    );
 
     let LocalMetadata {
         summary,
@@ -248,7 +250,7 @@ pub(super) fn link_own(
         base_name,
         changes,
         sessions,
-    } = history::read_local_metadata(root, &mut lock(&manager.log_index))?;
+    } = read_own(manager)?;
     // An unpatched metadata server does not sync the file that it saves.
     files::sync_file(&file).with_context(|| format!("syncing {base_name}"))?;
     files::hard_link(&history::data_path(root, base_name), base)?;

@@ -19,7 +19,6 @@ mod quarantine;
 mod quorum;
 mod reconnect;
 mod report;
-mod role_only;
 mod rpc_server;
 mod stalled_elector;
 mod stop_server;
@@ -131,7 +130,7 @@ pub fn run(root: &Sysroot) -> Result<()> {
         spawn_workers(&manager, listener);
         manager.poll_election("metadata", |view| match dialect {
             Some(dialect) => manager.reconcile_metadata(dialect, view),
-            None => role_only::reconcile(&manager, view),
+            None => manager.reconcile_role(view),
         });
         let released = quorum::data_disk::set_waiting(&manager, false);
         manager.log_if_new(&mut RepeatedError::default(), "data disk", released);
@@ -297,6 +296,23 @@ impl FailoverManager {
                     "metadata: term {term} is given up, because its server does not run"
                 ));
                 Ok(())
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// In a site without `MooseFS`, takes the role over if this node has just been elected. There is
+    /// no metadata to restore, so the winner of the election is ready at once.
+    fn reconcile_role(self: &Arc<Self>, view: &ElectorView) -> Result<()> {
+        let root = &self.node.root;
+        if services_were_stopped(root) {
+            // A shutdown of the site has no final metadata to wait for.
+            return files::remove(&root.path(FINAL_COPY_REQUEST));
+        }
+
+        match view.takeover_term() {
+            Some(term) if view.is_fresh() && lock(&self.report).stage_of(term).is_none() => {
+                self.with_log(|system| takeover::run(self, system, view, term))
             }
             _ => Ok(()),
         }

@@ -18,7 +18,6 @@ use cias_guests::failover_context::lock;
 use cias_host::clock;
 use cias_host::failpoint::{Precaution, is_left_out};
 use cias_host::system::{Sysroot, System};
-use cias_notify::Event;
 use cias_notify::event::EventKind;
 use cias_platform::iptables;
 use cias_storage::moosefs::daemon::MfsDaemon;
@@ -272,13 +271,6 @@ fn notify_of_quarantine(manager: &Arc<FailoverManager>) {
 
     let remedy =
         "`cias rival-chunks` on that node shows the choices; until then chunks have fewer copies";
-    let event = Event::report(
-        EventKind::Rival,
-        &manager.node.site,
-        &here,
-        &subject,
-        remedy,
-        &lines,
-    );
+    let event = manager.event(EventKind::Rival, &subject, remedy, &lines);
     manager.notify(cias_notify::send_event, event);
 }

@@ -46,22 +46,18 @@ pub(super) fn keep_fresh(manager: &FailoverManager) {
 
 /// The versions that the metadata server has reached within the last [`MAX_REPLICATION_LAG`], and
 /// when. The oldest is first.
-#[derive(Default)]
-struct RecentVersions(VecDeque<(Duration, MetadataPosition)>);
+type RecentVersions = VecDeque<(Duration, MetadataPosition)>;
 
-impl RecentVersions {
-    /// Removes the versions that are at least [`MAX_REPLICATION_LAG`] old, and returns the newest
-    /// of them.
-    fn take_settled(&mut self) -> Option<MetadataPosition> {
-        let mut settled = None;
-        while let Some(&(reached_at, version)) = self.0.front()
-            && clock::since(reached_at) >= MAX_REPLICATION_LAG
-        {
-            settled = Some(version);
-            self.0.pop_front();
-        }
-        settled
+/// Removes the versions that are at least [`MAX_REPLICATION_LAG`] old, and returns the newest of
+/// them.
+fn take_settled(versions: &mut RecentVersions) -> MetadataPosition {
+    let mut settled = MetadataPosition::default();
+    while let Some((_, version)) =
+        versions.pop_front_if(|(at, _)| clock::since(*at) >= MAX_REPLICATION_LAG)
+    {
+        settled = version;
     }
+    settled
 }
 
 fn refresh(manager: &FailoverManager, recent_versions: &mut RecentVersions) -> Result<()> {
@@ -72,18 +68,16 @@ fn refresh(manager: &FailoverManager, recent_versions: &mut RecentVersions) -> R
     // The changes of a Master that is cut off reach nobody, and its lease expires before they are
     // old enough to count.
     if !ElectorView::read_fresh(root).is_some_and(|view| view.is_master) {
-        recent_versions.0.clear();
+        recent_versions.clear();
     } else if let Some(mut version) = history::server_version(root) {
         // A takeover must not insist on changes that nobody was asked to sync.
         let needed = *lock(&manager.needed_position);
         if needed.history == history {
             version = version.min(needed.version);
         }
-        recent_versions
-            .0
-            .push_back((clock::monotonic(), MetadataPosition { history, version }));
+        recent_versions.push_back((clock::monotonic(), MetadataPosition { history, version }));
     }
-    let settled_version = recent_versions.take_settled().unwrap_or_default();
+    let settled_version = take_settled(recent_versions);
 
     let keepalived_conf = root
         .read_trimmed(keepalived::conf::KEEPALIVED_CONF)

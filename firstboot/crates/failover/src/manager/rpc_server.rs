@@ -5,19 +5,21 @@ use std::net::{IpAddr, TcpListener, TcpStream};
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::Result;
 use cias_cluster::voting::view::ElectorView;
-use cias_election::founder::MachineId;
-use cias_guests::Plan;
 use cias_guests::failover_context::lock;
-use cias_guests::takeover::ownership_check::OwnershipReply;
 use cias_host::system::System;
 use cias_master::keepalived::step::ConfigureKeepalived;
-use cias_storage::moosefs::history::{self, LocalMetadata};
+use cias_storage::moosefs::history::{LocalMetadata, MetadataSummary};
+use serde::Serialize;
 
-use super::{FailoverManager, guest_takeover, stop_metadata_server};
+use super::guest_takeover::requests::{
+    accept_dead_node, confirm_no_guest_taken, guest_ownership, restore_local_guests,
+};
+use super::{FailoverManager, metadata_sources, stop_metadata_server};
 use crate::channel::RpcChannel;
-use crate::{rpc, succession};
+use crate::rpc::{Reply, Request};
+use crate::succession;
 
 /// How long a client may take to prove that it has the site's key.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -78,50 +80,59 @@ fn is_known_node(manager: &FailoverManager, address: IpAddr) -> bool {
         .any(|node| IpAddr::V4(node) == address)
 }
 
+/// Reads one request and answers it. If the request fails, the client gets the error.
 fn serve_connection(manager: &FailoverManager, stream: TcpStream) -> Result<()> {
     let keep_waiting = |waited| waited < HANDSHAKE_TIMEOUT;
-    let mut channel = RpcChannel::new(stream, &manager.node.site.secrets.key, &keep_waiting)?;
-    rpc::serve(manager, &mut channel)
+    let channel = &mut RpcChannel::new(stream, &manager.node.site.secrets.key, &keep_waiting)?;
+    let metadata = || manager.with_log(|system| read_metadata(manager, system));
+
+    match channel.receive_json()? {
+        Request::Summary => reply(channel, metadata().map(|metadata| metadata.summary)),
+        Request::Metadata => match metadata() {
+            Ok(metadata) => send_metadata(channel, metadata),
+            Err(error) => reply::<MetadataSummary>(channel, Err(error)),
+        },
+        Request::Manual(is_manual) => reply(channel, set_manual_priority(manager, is_manual)),
+        Request::TakeRole => {
+            let taken = manager.with_log(|system| succession::take_role(system, &manager.node));
+            reply(channel, taken)
+        }
+        Request::Guests(node) => reply(channel, guest_ownership(manager, node)),
+        Request::DeadWithPlan(name) => {
+            let shown = serde_json::from_slice(&channel.receive_bytes()?)?;
+            reply(channel, accept_dead_node(manager, &name, shown))
+        }
+        Request::Restore(name) => reply(channel, restore_local_guests(manager, &name)),
+        Request::Untouched(node) => reply(channel, confirm_no_guest_taken(manager, node)),
+    }
 }
 
-impl rpc::Handler for FailoverManager {
-    fn metadata(&self) -> Result<LocalMetadata> {
-        self.with_log(|system| read_metadata(self, system))
-    }
+fn reply<T: Serialize>(channel: &mut RpcChannel, result: Result<T>) -> Result<()> {
+    let reply: Reply<T> = result.map_err(|error| format!("{error:#}"));
+    channel.send_json(&reply)
+}
 
-    fn set_manual_priority(&self, is_manual: bool) -> Result<()> {
-        let keepalived = ConfigureKeepalived::new(&self.node.site, &self.node.identity);
-        let before = ElectorView::read_last(&self.node.root);
-        let changed = self.with_log(|system| keepalived.set_manual(system, is_manual));
-        if is_manual && let Some(before) = before {
-            self.context.spawn(move |context| {
-                // `with_log` logs an error, and nobody waits for the result.
-                let _ = context
-                    .with_log(|system| succession::watch_switch(system, &context.node, &before));
-            });
-        }
-        changed
-    }
+fn send_metadata(channel: &mut RpcChannel, metadata: LocalMetadata) -> Result<()> {
+    reply(channel, Ok(metadata.summary))?;
+    channel.send_stream(metadata.base)?;
+    channel.send_stream(metadata.changes.reader())?;
+    channel.send_stream(metadata.changes.unlocks()?.as_slice())?;
+    channel.send_stream(metadata.sessions.as_slice())
+}
 
-    fn take_role(&self) -> Result<()> {
-        self.with_log(|system| succession::take_role(system, &self.node))
-    }
+fn set_manual_priority(manager: &FailoverManager, is_manual: bool) -> Result<()> {
+    let keepalived = ConfigureKeepalived::new(&manager.node.site, &manager.node.identity);
+    let before = ElectorView::read_last(&manager.node.root);
+    let changed = manager.with_log(|system| keepalived.set_manual(system, is_manual));
 
-    fn guest_ownership(&self, node: MachineId) -> Result<OwnershipReply> {
-        guest_takeover::guest_ownership(self, node)
+    if is_manual && let Some(before) = before {
+        manager.context.spawn(move |context| {
+            // `with_log` logs an error, and nobody waits for the result.
+            let _ =
+                context.with_log(|system| succession::watch_switch(system, &context.node, &before));
+        });
     }
-
-    fn declare_dead(&self, name: &str, shown: Plan) -> Result<()> {
-        guest_takeover::accept_dead_node(self, name, shown)
-    }
-
-    fn restore_local_guests(&self, name: &str) -> Result<()> {
-        guest_takeover::restore_local_guests(self, name)
-    }
-
-    fn confirm_no_guest_taken(&self, node: MachineId) -> Result<()> {
-        guest_takeover::confirm_no_guest_taken(self, node)
-    }
+    changed
 }
 
 /// A metadata server whose term is over is stopped first, so that its files have its last changes.
@@ -134,11 +145,7 @@ fn read_metadata(manager: &FailoverManager, system: &System) -> Result<LocalMeta
     }
 
     let _metadata_lock = lock(&manager.metadata_lock);
-    ensure!(
-        !history::is_unfinished(&system.root),
-        "its metadata is half replaced"
-    );
-    history::read_local_metadata(&system.root, &mut lock(&manager.log_index))
+    metadata_sources::read_own(manager)
 }
 
 #[cfg(test)]

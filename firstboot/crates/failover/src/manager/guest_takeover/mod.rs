@@ -4,7 +4,7 @@
 pub(super) mod fenced_gateway;
 pub(super) mod lease_recovery;
 mod mail;
-mod requests;
+pub(super) mod requests;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -36,10 +36,6 @@ use cias_storage::moosefs::history::FIRST_TERM;
 
 use self::mail::GuestMailQueue;
 use super::FailoverManager;
-
-pub(super) use requests::{
-    accept_dead_node, confirm_no_guest_taken, guest_ownership, restore_local_guests,
-};
 
 /// What the Master has already done. If this is lost in a restart, steps are merely tried and
 /// reported again.
