@@ -136,11 +136,7 @@ pub enum DropReason {
 
 /// Shortens a sentence so that it fits into a frame.
 pub fn truncate_for_frame(text: &str) -> String {
-    let mut end = text.len().min(MAX_TEXT_LENGTH);
-    while !text.is_char_boundary(end) {
-        end -= 1;
-    }
-    text[..end].to_owned()
+    text[..text.floor_char_boundary(MAX_TEXT_LENGTH)].to_owned()
 }
 
 /// A frame of any kind with a valid signature, whose body is not parsed yet.
@@ -202,7 +198,7 @@ impl FrameCodec {
             .byte(kind)
             .bytes(&total.to_be_bytes())
             .bytes(&self.tag);
-        out.bytes(&from.0).bytes(&nonce.0.to_be_bytes()).bytes(body);
+        out.bytes(&from.0).nonce(nonce).bytes(body);
 
         let signature = self.sign(&out.0)?;
         Ok(out.bytes(&signature).0.clone())
@@ -211,17 +207,12 @@ impl FrameCodec {
     /// Verifies and parses a frame. Trailing bytes that are no signed trailer are Ethernet padding,
     /// and are ignored.
     pub fn decode(&self, bytes: &[u8]) -> Result<DiscoveryFrame, DropReason> {
-        let VerifiedFrame {
-            kind,
-            from,
-            nonce,
-            body,
-        } = self.verify(bytes)?;
-        let trailer = self.read_trailer(bytes, HEADER_SIZE + body.len() + SIGNATURE_SIZE);
+        let frame = self.verify(bytes)?;
+        let trailer = self.read_trailer(bytes, HEADER_SIZE + frame.body.len() + SIGNATURE_SIZE);
         Ok(DiscoveryFrame {
-            from,
-            nonce,
-            body: FrameBody::read(kind, from, body).ok_or(DropReason::Malformed)?,
+            from: frame.from,
+            nonce: frame.nonce,
+            body: FrameBody::read(&frame).ok_or(DropReason::Malformed)?,
             trailer: trailer.unwrap_or_default(),
         })
     }
@@ -329,41 +320,32 @@ impl FrameBody {
                     out.bytes(&id.0);
                 });
                 out.list(MAX_ECHOES, &hello.echoes, |out, nonce| {
-                    out.bytes(&nonce.0.to_be_bytes());
+                    out.nonce(*nonce);
                 });
                 KIND_HELLO
             }
             Self::Request(request) => {
-                out.bytes(&request.echo.0.to_be_bytes());
+                out.nonce(request.echo);
                 out.list(MAX_MACS, &request.hardware.macs, |out, mac| {
                     out.text(MAX_NAME_LENGTH, mac);
                 });
-                out.text(
-                    MAX_NAME_LENGTH,
-                    request.hardware.serial.as_deref().unwrap_or_default(),
-                );
+                let serial = request.hardware.serial.as_deref().unwrap_or_default();
+                out.text(MAX_NAME_LENGTH, serial);
                 out.text(MAX_NAME_LENGTH, &request.release);
                 // 0.0.0.0 stands for no address.
-                out.bytes(
-                    &request
-                        .held_address
-                        .unwrap_or(Ipv4Addr::UNSPECIFIED)
-                        .octets(),
-                );
+                out.address(request.held_address.unwrap_or(Ipv4Addr::UNSPECIFIED));
                 KIND_REQUEST
             }
             Self::Offer(offer) => {
-                out.bytes(&offer.to.0).bytes(&offer.echo.0.to_be_bytes());
-                out.bytes(&offer.address.octets())
-                    .bytes(&offer.master.octets());
+                out.bytes(&offer.to.0).nonce(offer.echo);
+                out.address(offer.address).address(offer.master);
                 out.bytes(&offer.time.to_be_bytes());
                 out.text(MAX_NAME_LENGTH, &offer.name)
                     .text(MAX_HOST_KEY_LENGTH, &offer.host_key);
                 KIND_OFFER
             }
             Self::Refusal(refusal) => {
-                out.bytes(&refusal.to.0)
-                    .bytes(&refusal.echo.0.to_be_bytes());
+                out.bytes(&refusal.to.0).nonce(refusal.echo);
                 out.byte(u8::from(refusal.is_final))
                     .text(MAX_TEXT_LENGTH, &refusal.reason);
                 KIND_REFUSAL
@@ -375,11 +357,11 @@ impl FrameBody {
         }
     }
 
-    fn read(kind: u8, from: MachineId, bytes: &[u8]) -> Option<Self> {
-        let mut reader = BodyReader(bytes);
-        let body = match kind {
+    fn read(frame: &VerifiedFrame) -> Option<Self> {
+        let mut reader = BodyReader(frame.body);
+        let body = match frame.kind {
             KIND_HELLO => Self::Hello(Hello {
-                rank: read_rank(&mut reader, from)?,
+                rank: read_rank(&mut reader, frame.from)?,
                 challenged: reader.list(MAX_CHALLENGED, |reader| reader.array().map(MachineId))?,
                 echoes: reader.list(MAX_ECHOES, |reader| reader.read_u64().map(Nonce))?,
             }),
@@ -390,14 +372,14 @@ impl FrameBody {
                     serial: Some(reader.text(MAX_NAME_LENGTH)?).filter(|text| !text.is_empty()),
                 },
                 release: reader.text(MAX_NAME_LENGTH)?,
-                held_address: Some(Ipv4Addr::from(reader.array::<4>()?))
+                held_address: Some(Ipv4Addr::from_octets(reader.array()?))
                     .filter(|held| !held.is_unspecified()),
             }),
             KIND_OFFER => Self::Offer(IdentityOffer {
                 to: MachineId(reader.array()?),
                 echo: Nonce(reader.read_u64()?),
-                address: Ipv4Addr::from(reader.array::<4>()?),
-                master: Ipv4Addr::from(reader.array::<4>()?),
+                address: Ipv4Addr::from_octets(reader.array()?),
+                master: Ipv4Addr::from_octets(reader.array()?),
                 time: reader.read_u64()?,
                 name: reader.text(MAX_NAME_LENGTH)?,
                 host_key: reader.text(MAX_HOST_KEY_LENGTH)?,

@@ -1,6 +1,10 @@
 //! Encodes numbers and texts, big-endian. A text is its length in two bytes, followed by UTF-8.
 
+use std::net::Ipv4Addr;
+
 use cias_host::text::escape_invisible;
+
+use super::Nonce;
 
 /// Parses a body. Every method returns `None` if too few bytes are left or the value is invalid.
 pub(super) struct BodyReader<'a>(pub(crate) &'a [u8]);
@@ -74,6 +78,14 @@ impl BodyWriter {
         self.bytes(&[byte])
     }
 
+    pub(crate) fn nonce(&mut self, nonce: Nonce) -> &mut Self {
+        self.bytes(&nonce.0.to_be_bytes())
+    }
+
+    pub(crate) fn address(&mut self, address: Ipv4Addr) -> &mut Self {
+        self.bytes(&address.octets())
+    }
+
     /// Writes at most `limit` of the `items`.
     pub(crate) fn list<T>(
         &mut self,
@@ -94,11 +106,7 @@ impl BodyWriter {
     /// what its firmware calls it.
     pub(crate) fn text(&mut self, limit: usize, text: &str) -> &mut Self {
         let text = escape_invisible(text);
-        let end = (0..=text.len().min(limit))
-            .rev()
-            .find(|end| text.is_char_boundary(*end))
-            .unwrap_or(0);
-        let part = &text.as_bytes()[..end];
+        let part = &text.as_bytes()[..text.floor_char_boundary(limit)];
         self.bytes(&u16::try_from(part.len()).unwrap_or(u16::MAX).to_be_bytes());
         self.bytes(part)
     }

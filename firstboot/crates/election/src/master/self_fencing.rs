@@ -186,6 +186,11 @@ impl FencingState {
             .map_or_default(|policy| policy.fencing_class(id))
     }
 
+    fn is_exempt(&self) -> bool {
+        let policy = self.policy_in_force.as_ref();
+        policy.is_some_and(|policy| policy.is_exempt)
+    }
+
     /// May this guest run now? `quorate_at` is when the node last had quorum in Proxmox VE.
     pub fn may_run(&self, id: u32, quorate_at: Duration, now: Duration) -> bool {
         if self.lease.is_valid(now) || self.is_thaw_forced {
@@ -242,11 +247,7 @@ impl FencingState {
     pub fn owes_a_freeze(&self) -> bool {
         let is_running_local =
             |id: &u32| self.fencing_class(*id) == FencingClass::Local && !self.frozen.contains(id);
-        let is_exempt = self.is_thaw_forced
-            || self
-                .policy_in_force
-                .as_ref()
-                .is_some_and(|policy| policy.is_exempt);
+        let is_exempt = self.is_thaw_forced || self.is_exempt();
         !is_exempt && self.heartbeat.guests.iter().any(is_running_local)
     }
 
@@ -271,17 +272,13 @@ impl FencingState {
             Some(_) if !has_lease => FrozenGuests::Movable,
             _ => FrozenGuests::None,
         };
-        let is_exempt = self
-            .policy_in_force
-            .as_ref()
-            .is_some_and(|policy| policy.is_exempt);
 
         self.heartbeat = Heartbeat {
             guests,
             fencing_classes: classes,
             local_grace: self.announced_policy.local_grace,
             has_lease,
-            is_suspended: is_site_in_maintenance && is_exempt,
+            is_suspended: is_site_in_maintenance && self.is_exempt(),
             frozen,
             ..self.heartbeat
         };

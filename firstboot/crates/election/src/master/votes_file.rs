@@ -95,20 +95,14 @@ impl VotesFile {
             .chunks(RECORD_SIZE)
             .filter_map(parse_record)
             .max_by_key(|(count, _)| *count);
-        let (count, state) = newest.ok_or_else(|| {
+        let (writes, state) = newest.ok_or_else(|| {
             ErrorClass::Refused.error(format!(
                 "{}: the votes file is damaged: replace it with the same file from the node that \
                  is the Master",
                 path.display()
             ))
         })?;
-        Ok((
-            Self {
-                path,
-                writes: count,
-            },
-            Some(state),
-        ))
+        Ok((Self { path, writes }, Some(state)))
     }
 
     /// Writes `state` over the older record, and flushes it.
