@@ -15,7 +15,6 @@ impl FounderElection {
         frame: &DiscoveryFrame,
         request: &IdentityRequest,
         now: Duration,
-        events: &mut Vec<DiscoveryEvent>,
     ) {
         if self.phase != DiscoveryPhase::Serving {
             return;
@@ -39,7 +38,8 @@ impl FounderElection {
         // The ledger may have nodes whose keys differ, from before this check. Those stay nodes.
         let differing_keys = self.trailer.differing_keys(&frame.trailer);
         if is_new && !differing_keys.is_empty() {
-            events.push(DiscoveryEvent::OtherSiteRequested(pending, differing_keys));
+            self.events
+                .push(DiscoveryEvent::OtherSiteRequested(pending, differing_keys));
             return;
         }
 
@@ -48,15 +48,10 @@ impl FounderElection {
         }
         // A founder that asks for an identity has given up its cluster.
         self.rivals.retain(|rival| *rival != frame.from);
-        events.push(DiscoveryEvent::IdentityRequested(pending));
+        self.events.push(DiscoveryEvent::IdentityRequested(pending));
     }
 
-    pub(super) fn receive_offer(
-        &mut self,
-        offer: &IdentityOffer,
-        now: Duration,
-        events: &mut Vec<DiscoveryEvent>,
-    ) {
+    pub(super) fn receive_offer(&mut self, offer: &IdentityOffer, now: Duration) {
         if !self.accept_answer(offer.echo, now) {
             return;
         }
@@ -67,17 +62,16 @@ impl FounderElection {
             self.enter_phase(
                 DiscoveryPhase::Offered,
                 "a Master has assigned it an address",
-                events,
             );
-            events.push(DiscoveryEvent::Offered(offer.clone()));
+            self.events.push(DiscoveryEvent::Offered(offer.clone()));
         } else if self.backoff.is_some() {
-            events.push(DiscoveryEvent::Confirmed);
+            self.events.push(DiscoveryEvent::Confirmed);
         }
 
         if self.phase == DiscoveryPhase::Offered {
             let previous_master = self.master_address.replace(offer.master);
             if previous_master.is_some_and(|previous| previous != offer.master) {
-                events.push(DiscoveryEvent::MasterMoved(offer.master));
+                self.events.push(DiscoveryEvent::MasterMoved(offer.master));
             }
         }
 
@@ -86,12 +80,7 @@ impl FounderElection {
         self.next_confirmation = now + self.timing.confirmation_interval;
     }
 
-    pub(super) fn receive_refusal(
-        &mut self,
-        refusal: &IdentityRefusal,
-        now: Duration,
-        events: &mut Vec<DiscoveryEvent>,
-    ) {
+    pub(super) fn receive_refusal(&mut self, refusal: &IdentityRefusal, now: Duration) {
         if !self.accept_answer(refusal.echo, now) {
             return;
         }
@@ -102,9 +91,8 @@ impl FounderElection {
             self.enter_phase(
                 DiscoveryPhase::Stopped,
                 "the Master has retired its address",
-                events,
             );
-            events.push(DiscoveryEvent::Retired(reason, cause));
+            self.events.push(DiscoveryEvent::Retired(reason, cause));
         } else if self.needs_identity() {
             let last = self
                 .backoff
@@ -115,7 +103,8 @@ impl FounderElection {
                 until: now + pause,
                 pause,
             });
-            events.push(DiscoveryEvent::Refused(reason, cause, pause));
+            self.events
+                .push(DiscoveryEvent::Refused(reason, cause, pause));
         } else {
             let pause = self.timing.confirmation_interval;
             self.next_confirmation = now + pause;
@@ -124,7 +113,8 @@ impl FounderElection {
                     until: self.next_confirmation,
                     pause,
                 });
-                events.push(DiscoveryEvent::Refused(reason, cause, pause));
+                self.events
+                    .push(DiscoveryEvent::Refused(reason, cause, pause));
             }
         }
     }

@@ -111,6 +111,8 @@ pub struct FounderElection {
     /// This server has yielded, but the setup that it began as the founder may still be running.
     is_setup_stopping: bool,
     counters: IgnoredFrames,
+    /// Collected during one public call, which takes and returns them. Empty between calls.
+    events: Vec<DiscoveryEvent>,
 }
 
 impl FounderElection {
@@ -156,6 +158,7 @@ impl FounderElection {
             rivals: Vec::new(),
             is_setup_stopping: false,
             counters: IgnoredFrames::default(),
+            events: Vec::new(),
         }
     }
 
@@ -250,22 +253,16 @@ impl FounderElection {
 
     /// Reports this node's role in its own cluster: the Master if it `serves`, otherwise a member.
     pub fn set_member(&mut self, serves: bool, now: Duration) -> Vec<DiscoveryEvent> {
-        let mut events = Vec::new();
         if serves {
-            self.enter_phase(
-                DiscoveryPhase::Serving,
-                "it is the Master of its cluster",
-                &mut events,
-            );
+            self.enter_phase(DiscoveryPhase::Serving, "it is the Master of its cluster");
         } else {
             self.enter_phase(
                 DiscoveryPhase::Member,
                 "it belongs to a cluster, and is not its Master",
-                &mut events,
             );
         }
         self.next_frame = now;
-        events
+        self.take_events()
     }
 
     /// Restores, after a restart, the address that a Master has assigned.
@@ -286,38 +283,36 @@ impl FounderElection {
 
     /// Handles timeouts, and sends a frame if one is due.
     pub fn tick(&mut self, now: Duration) -> Vec<DiscoveryEvent> {
-        let mut events = Vec::new();
-        self.update_phase(now, &mut events);
+        self.update_phase(now);
         if now >= self.next_frame {
             let frame = self.next_periodic_frame(now);
-            events.push(DiscoveryEvent::Send(frame));
+            self.events.push(DiscoveryEvent::Send(frame));
             let pause = self.frame_interval(now);
             self.next_frame = now + random_between(&mut self.jitter, pause * 3 / 4, pause * 5 / 4);
         }
-        events
+        self.take_events()
     }
 
     /// Handles a frame whose signature was verified.
     pub fn receive(&mut self, frame: &DiscoveryFrame, now: Duration) -> Vec<DiscoveryEvent> {
-        let mut events = Vec::new();
         if frame.from == self.me.id {
-            self.receive_own_id(frame, now, &mut events);
-            return events;
+            self.receive_own_id(frame, now);
+            return self.take_events();
         }
 
         self.record_lan_sign(now);
         match &frame.body {
-            FrameBody::Hello(hello) => self.receive_hello(frame, hello, now, &mut events),
-            FrameBody::Request(request) => self.receive_request(frame, request, now, &mut events),
+            FrameBody::Hello(hello) => self.receive_hello(frame, hello, now),
+            FrameBody::Request(request) => self.receive_request(frame, request, now),
             FrameBody::Offer(offer) if offer.to == self.me.id => {
-                self.receive_offer(offer, now, &mut events);
+                self.receive_offer(offer, now);
             }
             FrameBody::Refusal(refusal) if refusal.to == self.me.id => {
-                self.receive_refusal(refusal, now, &mut events);
+                self.receive_refusal(refusal, now);
             }
             FrameBody::Offer(_) | FrameBody::Refusal(_) | FrameBody::Versions(_) => {}
         }
-        events
+        self.take_events()
     }
 
     /// Builds the frame that assigns an identity.
@@ -332,12 +327,7 @@ impl FounderElection {
 
     /// Handles a frame with this server's own id. It is either reflected, replayed, or from another
     /// server with the same id. Only the last kind echoes this server's recent nonces.
-    fn receive_own_id(
-        &mut self,
-        frame: &DiscoveryFrame,
-        now: Duration,
-        events: &mut Vec<DiscoveryEvent>,
-    ) {
+    fn receive_own_id(&mut self, frame: &DiscoveryFrame, now: Duration) {
         if self.sent_nonces.is_own(frame.nonce) {
             self.counters.own += 1;
             return;
@@ -355,7 +345,7 @@ impl FounderElection {
         {
             self.counters.duplicate_id += 1;
             if self.counters.duplicate_id == 1 {
-                events.push(DiscoveryEvent::DuplicateId);
+                self.events.push(DiscoveryEvent::DuplicateId);
             }
         } else {
             self.counters.stale += 1;
@@ -368,13 +358,7 @@ impl FounderElection {
         self.new_frame(FrameBody::Versions(PROTOCOL_VERSION), now)
     }
 
-    fn receive_hello(
-        &mut self,
-        frame: &DiscoveryFrame,
-        hello: &Hello,
-        now: Duration,
-        events: &mut Vec<DiscoveryEvent>,
-    ) {
+    fn receive_hello(&mut self, frame: &DiscoveryFrame, hello: &Hello, now: Duration) {
         let own_rank = self.rank();
         let their_rank = hello.rank;
         let is_proof =
@@ -434,11 +418,11 @@ impl FounderElection {
         }
 
         if is_proof && is_relevant {
-            self.update_phase(now, events);
+            self.update_phase(now);
         }
 
         if is_proof && their_rank.phase == DiscoveryPhase::Stopped && own_rank.is_founder() {
-            self.report_rival(their_rank.id, events);
+            self.report_rival(their_rank.id);
         }
         if is_proof && their_rank.phase == DiscoveryPhase::Serving && self.may_send_request(now) {
             // Ask while the Master's nonce is fresh, but at a random time, because many hear the
@@ -466,9 +450,9 @@ impl FounderElection {
             .filter(|peer| peer.rank.phase == DiscoveryPhase::Serving)
     }
 
-    fn update_phase(&mut self, now: Duration, events: &mut Vec<DiscoveryEvent>) {
+    fn update_phase(&mut self, now: Duration) {
         self.peers.expire(now, &self.timing);
-        self.report_rivals(now, events);
+        self.report_rivals(now);
         self.follow_other_master(now);
 
         // Both are taken before this server yields, which lowers its rank.
@@ -478,7 +462,7 @@ impl FounderElection {
         let has_unproved_peer = self.has_unproved_peer(now);
         self.is_outranked = best.is_some();
         if let Some((better, is_of_same_site)) = best {
-            self.yield_to(better, is_of_same_site, events);
+            self.yield_to(better, is_of_same_site);
         }
 
         // The next Master may have no reason to refuse this server.
@@ -497,18 +481,17 @@ impl FounderElection {
         }
 
         if best.is_none() && !has_unproved_peer {
-            self.advance_unopposed(now, events);
+            self.advance_unopposed(now);
         } else if self.phase == DiscoveryPhase::Listening && self.has_listened(now) {
             self.enter_phase(
                 DiscoveryPhase::Candidate,
                 "it has heard a server that outranks it",
-                events,
             );
         }
     }
 
     /// Gives up whatever this server was about to do as the founder, because `better` outranks it.
-    fn yield_to(&mut self, better: Rank, is_of_same_site: bool, events: &mut Vec<DiscoveryEvent>) {
+    fn yield_to(&mut self, better: Rank, is_of_same_site: bool) {
         self.unopposed_since = None;
         self.listening = ListeningMode::Full;
         let has_begun = self.me.progress > FounderProgress::Nothing;
@@ -525,26 +508,21 @@ impl FounderElection {
         }
 
         if has_begun && better.is_founder() && self.phase != DiscoveryPhase::Member {
-            self.stop_for(better.id, events);
+            self.stop_for(better.id);
         } else if self.phase == DiscoveryPhase::Founder {
             self.is_setup_stopping = true;
-            self.enter_phase(
-                DiscoveryPhase::Candidate,
-                "another founder outranks it",
-                events,
-            );
-            events.push(DiscoveryEvent::Yielded(better.id));
+            self.enter_phase(DiscoveryPhase::Candidate, "another founder outranks it");
+            self.events.push(DiscoveryEvent::Yielded(better.id));
         } else if self.phase == DiscoveryPhase::Claiming {
             self.enter_phase(
                 DiscoveryPhase::Candidate,
                 "a server that outranks it opposes its claim",
-                events,
             );
         }
     }
 
     /// Moves towards the founder's role while no better server is heard.
-    fn advance_unopposed(&mut self, now: Duration, events: &mut Vec<DiscoveryEvent>) {
+    fn advance_unopposed(&mut self, now: Duration) {
         if now < self.founder_awaited_until && self.me.progress == FounderProgress::Nothing {
             return;
         }
@@ -560,13 +538,9 @@ impl FounderElection {
             DiscoveryPhase::Claiming
                 if now.saturating_sub(self.claimed_at) >= self.timing.claim =>
             {
-                self.enter_phase(
-                    DiscoveryPhase::Founder,
-                    "nobody has opposed its claim",
-                    events,
-                );
+                self.enter_phase(DiscoveryPhase::Founder, "nobody has opposed its claim");
                 self.begin_probation();
-                events.push(DiscoveryEvent::Elected);
+                self.events.push(DiscoveryEvent::Elected);
             }
             DiscoveryPhase::Listening | DiscoveryPhase::Candidate
                 if unopposed_for >= self.listening_time() =>
@@ -576,21 +550,16 @@ impl FounderElection {
                     self.enter_phase(
                         DiscoveryPhase::Claiming,
                         "it has heard no server that outranks it",
-                        events,
                     );
                 } else {
-                    self.enter_phase(
-                        DiscoveryPhase::Candidate,
-                        "it may not create a cluster",
-                        events,
-                    );
+                    self.enter_phase(DiscoveryPhase::Candidate, "it may not create a cluster");
                 }
             }
             _ => {}
         }
     }
 
-    fn stop_for(&mut self, other: MachineId, events: &mut Vec<DiscoveryEvent>) {
+    fn stop_for(&mut self, other: MachineId) {
         if !matches!(
             self.phase,
             DiscoveryPhase::Stopped | DiscoveryPhase::Offered
@@ -598,13 +567,12 @@ impl FounderElection {
             self.enter_phase(
                 DiscoveryPhase::Stopped,
                 "it has begun to create a cluster, and another founder outranks it",
-                events,
             );
-            events.push(DiscoveryEvent::Stopped(other));
+            self.events.push(DiscoveryEvent::Stopped(other));
         }
     }
 
-    fn report_rivals(&mut self, now: Duration, events: &mut Vec<DiscoveryEvent>) {
+    fn report_rivals(&mut self, now: Duration) {
         if !self.rank().is_founder() {
             return;
         }
@@ -613,27 +581,26 @@ impl FounderElection {
             .alive(now, &self.timing)
             .filter(|peer| peer.rank.is_founder());
         for id in founders.map(|peer| peer.rank.id).collect::<Vec<_>>() {
-            self.report_rival(id, events);
+            self.report_rival(id);
         }
     }
 
-    fn report_rival(&mut self, id: MachineId, events: &mut Vec<DiscoveryEvent>) {
+    fn report_rival(&mut self, id: MachineId) {
         if !self.rivals.contains(&id) {
             self.rivals.push(id);
-            events.push(DiscoveryEvent::Rival(id));
+            self.events.push(DiscoveryEvent::Rival(id));
         }
     }
 
-    fn enter_phase(
-        &mut self,
-        phase: DiscoveryPhase,
-        reason: &'static str,
-        events: &mut Vec<DiscoveryEvent>,
-    ) {
+    fn take_events(&mut self) -> Vec<DiscoveryEvent> {
+        std::mem::take(&mut self.events)
+    }
+
+    fn enter_phase(&mut self, phase: DiscoveryPhase, reason: &'static str) {
         if phase != self.phase {
             self.phase = phase;
             self.phase_reason = reason;
-            events.push(DiscoveryEvent::PhaseChanged(phase));
+            self.events.push(DiscoveryEvent::PhaseChanged(phase));
         }
     }
 }
