@@ -207,16 +207,14 @@ fn restart_recorded_guests(
 ) -> Result<()> {
     let deadline = clock::monotonic() + MOUNT_TIMEOUT;
     let guests = guests_to_restart(&context.node.root, own_name, record)?;
-    if record.reset_reason.is_none() && guests.iter().all(|(_, guest)| guest.starts_at_boot) {
+    if record.reset_reason.is_none() && guests.iter().all(|guest| guest.starts_at_boot) {
         return Ok(());
     }
 
     let lines: Vec<String> = std::thread::scope(|scope| {
         let threads: Vec<_> = guests
             .iter()
-            .map(|(id, guest)| {
-                scope.spawn(move || restart_guest(context, own_name, *id, guest, deadline))
-            })
+            .map(|guest| scope.spawn(move || restart_guest(context, own_name, guest, deadline)))
             .collect();
         threads
             .into_iter()
@@ -236,7 +234,7 @@ fn guests_to_restart(
     root: &Sysroot,
     own_name: &str,
     record: &RunningGuestsRecord,
-) -> Result<Vec<(u32, GuestConfig)>> {
+) -> Result<Vec<GuestConfig>> {
     let moving: BTreeSet<u32> = moves::open(root)?
         .iter()
         .map(|open| open.planned.id)
@@ -247,8 +245,7 @@ fn guests_to_restart(
         if let Some((owner, kind)) = config::find_guest(root, id)?
             && owner == own_name
         {
-            let guest = GuestConfig::read(root, &kind.config_file(own_name, id))?;
-            guests.push((id, guest));
+            guests.push(GuestConfig::read(root, &kind.config_file(own_name, id))?);
         }
     }
     Ok(guests)
@@ -258,10 +255,10 @@ fn guests_to_restart(
 fn restart_guest(
     context: &FailoverContext,
     own_name: &str,
-    id: u32,
     guest: &GuestConfig,
     deadline: Duration,
 ) -> String {
+    let id = guest.id;
     if guest.starts_at_boot {
         return timeline_line(id, own_name, "starts with the boot");
     }

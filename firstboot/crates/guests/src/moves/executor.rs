@@ -249,13 +249,7 @@ impl MoveExecutor<'_> {
                         !Members::read(root)?.is_some_and(is_offline),
                         "that node is offline"
                     );
-                    let copy = revert_steps::set_present_copy_aside(
-                        system,
-                        self.own_name,
-                        kind,
-                        id,
-                        name,
-                    )?;
+                    let copy = revert_steps::set_present_copy_aside(system, record, name)?;
                     updated.notes = Some(vec![copy.describe(root)]);
                     updated.is_handed_over = true;
                 }

@@ -167,14 +167,13 @@ impl Cluster {
             }
             Case::Revert => {
                 cluster.create_guest("b", "earlier");
+                let from_b = MoveRecord::automatic(GuestMove {
+                    kind: Lxc,
+                    ..GuestMove::new(ID, "b", "a", MoveMethod::Shared)
+                });
                 let copy = cluster.on("b", |executor| {
-                    revert_steps::set_present_copy_aside(
-                        executor.system,
-                        "b",
-                        Lxc,
-                        ID,
-                        "101-20260101T000000Z-b",
-                    )
+                    let name = "101-20260101T000000Z-b";
+                    revert_steps::set_present_copy_aside(executor.system, &from_b, name)
                 });
                 MoveMethod::Revert(copy.unwrap().name)
             }

@@ -23,7 +23,7 @@ pub(super) fn on_old_node(
     let why = format!("has not gone to {to}: {error:#}");
 
     if let Some(copy) = &record.replaced_copy {
-        revert_steps::cancel_setting_aside(system, from, kind, id, &copy.name)?;
+        revert_steps::cancel_setting_aside(system, record, &copy.name)?;
         if record.owner(root)?.is_none() {
             return Ok(to_replaced_copy(record, why));
         }

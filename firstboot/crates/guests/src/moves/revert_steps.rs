@@ -3,10 +3,9 @@
 use anyhow::Result;
 use cias_host::outcome::ErrorClass;
 use cias_host::system::{Sysroot, System};
-use cias_platform::guests::GuestKind;
 use cias_platform::guests::config::{self, GuestConfig};
 
-use super::rename;
+use super::{MoveRecord, rename};
 use crate::local::control;
 use crate::set_aside::{self, SetAsideCopy};
 
@@ -20,21 +19,20 @@ pub(super) fn require_no_earlier_copy(root: &Sysroot, aside: &str) -> Result<()>
     Ok(())
 }
 
-/// Shuts a guest of this node down and sets it aside as the copy `name`, or finishes doing so.
+/// On the old node: shuts the guest down and sets it aside as the copy `name`, or finishes doing so.
 pub(super) fn set_present_copy_aside(
     system: &System,
-    own_name: &str,
-    kind: GuestKind,
-    id: u32,
+    record: &MoveRecord,
     name: &str,
 ) -> Result<SetAsideCopy> {
     let root = &system.root;
-    let file = kind.config_file(own_name, id);
-    let aside = config::set_aside_file(kind, own_name, id);
+    let planned = &record.planned;
+    let file = planned.old_config();
+    let aside = record.aside_file();
     let is_resumed = !root.try_exists(&file)?;
     if !is_resumed {
         require_no_earlier_copy(root, &aside)?;
-        control::shut_down(system, kind, id)?;
+        control::shut_down(system, planned.kind, planned.id)?;
     }
 
     let _lock = set_aside::lock(root)?;
@@ -44,25 +42,19 @@ pub(super) fn set_present_copy_aside(
         return set_aside::find(root, name);
     }
     let guest = GuestConfig::read(root, &aside)?;
-    set_aside::set_guest_aside(system, own_name, name, &guest, &aside, Vec::new())
+    set_aside::set_guest_aside(system, &planned.from, name, &guest, &aside, Vec::new())
 }
 
-/// Makes a guest this node's again after [`set_present_copy_aside`] has failed half way.
-pub(super) fn cancel_setting_aside(
-    system: &System,
-    own_name: &str,
-    kind: GuestKind,
-    id: u32,
-    name: &str,
-) -> Result<()> {
+/// Makes the guest the old node's again after [`set_present_copy_aside`] has failed half way.
+pub(super) fn cancel_setting_aside(system: &System, record: &MoveRecord, name: &str) -> Result<()> {
     let root = &system.root;
-    let aside = config::set_aside_file(kind, own_name, id);
+    let aside = record.aside_file();
     let _lock = set_aside::lock(root)?;
-    if config::find_guest(root, id)?.is_some() || !root.try_exists(&aside)? {
+    if config::find_guest(root, record.planned.id)?.is_some() || !root.try_exists(&aside)? {
         return Ok(());
     }
     set_aside::cancel(system, name)?;
-    rename(root, &aside, &kind.config_file(own_name, id))
+    rename(root, &aside, &record.planned.old_config())
 }
 
 /// Makes the copy with this name, which this node has, the guest again.

@@ -41,7 +41,6 @@ impl MigrationCheck {
     pub(crate) fn inspect(
         system: &System,
         me: &str,
-        id: u32,
         guest: &GuestConfig,
         is_running: bool,
     ) -> Result<Self> {
@@ -57,7 +56,7 @@ impl MigrationCheck {
         );
 
         // A replica has the snapshots already.
-        let has_job = replication::job_of_guest(&system.root, id)?.is_some();
+        let has_job = replication::job_of_guest(&system.root, guest.id)?.is_some();
         let is_replicated = |volume: &Volume| {
             has_job
                 && volume.dataset.is_some()
@@ -73,7 +72,7 @@ impl MigrationCheck {
         let mut inspection = GuestInspection {
             system,
             me,
-            id,
+            id: guest.id,
             storages,
             result: Self {
                 is_live,

@@ -33,7 +33,7 @@ pub fn inspect_guest(
     let root = &executor.system.root;
     let me = executor.own_name;
     let config = GuestConfig::read(root, &kind.config_file(me, id))?;
-    let check = MigrationCheck::inspect(executor.system, me, id, &config, is_running)?;
+    let check = MigrationCheck::inspect(executor.system, me, &config, is_running)?;
 
     let mut obstacles = check.obstacles;
     obstacles.extend(obstacles_to_any_action(root, &config)?);

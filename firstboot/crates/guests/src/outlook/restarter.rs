@@ -290,7 +290,6 @@ impl<'a> Restarter<'a> {
             declared_dead_at: None,
         };
         let candidate = TakeoverCandidate {
-            id: config.id,
             config,
             is_gateway: guest.is_gateway,
             was_arriving: false,

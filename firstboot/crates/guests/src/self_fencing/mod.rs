@@ -183,7 +183,6 @@ mod tests {
             lost,
             DELAY,
             &TakeoverCandidate {
-                id: 100,
                 config,
                 is_gateway: site.gateway.is_some(),
                 was_arriving: false,

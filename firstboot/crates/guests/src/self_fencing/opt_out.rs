@@ -29,21 +29,12 @@ pub fn publish(root: &Sysroot, site: &Site, own_name: &str) -> Result<()> {
     }
 }
 
-/// The members that had opted out when the records were read.
-pub struct OptedOutNodes(BTreeSet<String>);
-
-impl OptedOutNodes {
-    pub fn read(root: &Sysroot, members: &Members) -> Self {
-        let names = members
-            .nodes
-            .keys()
-            .filter(|name| may_have_opted_out(root, name));
-        Self(names.cloned().collect())
-    }
-
-    pub fn contains(&self, node: &str) -> bool {
-        self.0.contains(node)
-    }
+/// The members that have opted out.
+pub fn nodes(root: &Sysroot, members: &Members) -> BTreeSet<String> {
+    let names = members.nodes.keys().cloned();
+    names
+        .filter(|name| may_have_opted_out(root, name))
+        .collect()
 }
 
 /// An unreadable record counts, because that node may still be running its guests.

@@ -26,7 +26,6 @@ pub enum TakeoverDecision {
 
 /// A guest of a lost node.
 pub struct TakeoverCandidate<'a> {
-    pub id: u32,
     pub config: &'a GuestConfig,
     pub is_gateway: bool,
     /// The guest was on its way to that node, which may have started it.
@@ -47,7 +46,7 @@ pub fn decide(
     let announced = lost
         .running_guests
         .as_ref()
-        .and_then(|running_guests| running_guests.get(&guest.id))
+        .and_then(|running_guests| running_guests.get(&config.id))
         .copied();
 
     // Where the heartbeat cannot tell whether the guest was running, one that starts at boot is

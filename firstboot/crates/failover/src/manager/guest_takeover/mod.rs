@@ -6,7 +6,7 @@ pub(super) mod lease_recovery;
 mod mail;
 pub(super) mod requests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use anyhow::{Context, Result, ensure};
@@ -17,8 +17,7 @@ use cias_election::master::self_fencing::automatic_restore_delay;
 use cias_guests::failover_context::lock;
 use cias_guests::inventory::{self, Targets};
 use cias_guests::moves::{self, MoveRecord};
-use cias_guests::self_fencing::ReasonToLeave;
-use cias_guests::self_fencing::opt_out::OptedOutNodes;
+use cias_guests::self_fencing::{ReasonToLeave, opt_out};
 use cias_guests::takeover::absence::{self, AbsenceTracker, LocalGuestState, LostNode};
 use cias_guests::takeover::{
     self, TakeoverCandidate, TakeoverDecision, site_maintenance, taken_from,
@@ -247,7 +246,6 @@ impl GuestTakeover {
                 TakeoverDecision::Take
             } else if guest.node == name {
                 let candidate = TakeoverCandidate {
-                    id,
                     config: &guest.config,
                     is_gateway: guest.is_gateway,
                     was_arriving,
@@ -362,7 +360,7 @@ fn ensure_still_lost_and_record(
 ) -> Result<()> {
     let root = &manager.node.root;
     // `/etc/pve` may block, so it is read before the lock is taken.
-    let opted_out = OptedOutNodes::read(root, members);
+    let opted_out = opt_out::nodes(root, members);
 
     // `confirm_no_guest_taken` holds the same lock, so either it sees the record, or the heartbeat
     // that it has waited for makes this check fail.
@@ -376,7 +374,7 @@ fn ensure_still_lost_and_record(
 /// The lost nodes by a new view, because reading `/etc/pve` may have taken long.
 fn current_lost_nodes(manager: &FailoverManager, members: &Members) -> BTreeMap<String, LostNode> {
     let root = &manager.node.root;
-    let opted_out = OptedOutNodes::read(root, members);
+    let opted_out = opt_out::nodes(root, members);
     let Some(view) = ElectorView::read_fresh(root) else {
         return BTreeMap::new();
     };
@@ -397,7 +395,7 @@ fn lost_nodes(
     site: &Site,
     view: &ElectorView,
     members: &Members,
-    opted_out: &OptedOutNodes,
+    opted_out: &BTreeSet<String>,
 ) -> BTreeMap<String, LostNode> {
     let mut nodes = absences.lost_nodes(site, view, members);
     for (name, lost) in &mut nodes {
@@ -461,7 +459,6 @@ mod tests {
     use cias_election::master::participant::ElectionPeer;
     use cias_election::master::state::ElectorPhase;
     use cias_election::master::wire::PeerStatus;
-    use cias_guests::self_fencing::opt_out;
     use cias_host::clock;
     use cias_host::testing::{Tree, cluster};
     use cias_site::testing::{example_site, example_with};

@@ -32,7 +32,7 @@ fn inspect(
     }
 
     let guest = GuestConfig::read(&root, &file).unwrap();
-    MigrationCheck::inspect(&Fake::default().on(root), "a", 101, &guest, is_running).unwrap()
+    MigrationCheck::inspect(&Fake::default().on(root), "a", &guest, is_running).unwrap()
 }
 
 fn vm(more: &str, files: &[(&str, &[u8])], is_running: bool) -> MigrationCheck {
@@ -230,7 +230,7 @@ fn inspect_with_jobs(kind: GuestKind, config: &str, jobs: &str) -> MigrationChec
     put(&root.path(&file), config);
 
     let guest = GuestConfig::read(&root, &file).unwrap();
-    MigrationCheck::inspect(&Pve9Fake::default().on(root), "a", 101, &guest, true).unwrap()
+    MigrationCheck::inspect(&Pve9Fake::default().on(root), "a", &guest, true).unwrap()
 }
 
 #[test]

@@ -191,7 +191,6 @@ impl ClusterSimulation<'_> {
         let may_take = |guest: &u32| {
             let config = config(*guest);
             let candidate = TakeoverCandidate {
-                id: *guest,
                 config: &config,
                 is_gateway: false,
                 was_arriving: files.open_moves.contains(guest),
