@@ -14,8 +14,9 @@ use cias_state::step::{Step, StepFinding};
 use crate::enrol::kept_key;
 use crate::join::trust;
 use crate::membership::MembershipState;
+use crate::membership_steps::{self, CLUSTER_VISIBLE_TIMEOUT, wait_for_members};
 use crate::networks::links;
-use crate::{membership_steps, root_keys};
+use crate::root_keys;
 
 /// How long `pvecm create` may take.
 const CREATE_TIMEOUT: Duration = Duration::from_mins(3);
@@ -47,10 +48,8 @@ impl CreateClusterStep {
 
         database::set_aside_stale_key(&system.root)?;
 
-        let failure = pvecm::attempt(
-            system.runner,
-            &pvecm::create(self.cluster_name(), &links).timeout(CREATE_TIMEOUT),
-        )?;
+        let create = pvecm::create(self.cluster_name(), &links).timeout(CREATE_TIMEOUT);
+        let failure = pvecm::attempt(system.runner, &create)?;
         self.wait_for_cluster(system, &failure)
     }
 
@@ -66,12 +65,7 @@ impl CreateClusterStep {
     }
 
     fn wait_for_cluster(&self, system: &System, failure: &str) -> Result<()> {
-        if membership_steps::wait_for_members(
-            system,
-            self.cluster_name(),
-            &[],
-            membership_steps::CLUSTER_VISIBLE_TIMEOUT,
-        )? {
+        if wait_for_members(system, self.cluster_name(), &[], CLUSTER_VISIBLE_TIMEOUT)? {
             return Ok(());
         }
 
@@ -84,7 +78,7 @@ impl CreateClusterStep {
             "the cluster {} was made, but /etc/pve/.members does not show it with quorum after {} s (its start said: {output}): `pvecm status` and \
              {} show more",
             self.cluster_name(),
-            membership_steps::CLUSTER_VISIBLE_TIMEOUT.as_secs(),
+            CLUSTER_VISIBLE_TIMEOUT.as_secs(),
             cluster::of(&system.root).log_advice()
         )))
     }

@@ -1,7 +1,7 @@
 //! The ledger on the cluster's file system: one file for each row of addresses, so that all of them
 //! stay below its limit of 128 KiB a file (docs/dev/facts.md 15).
 
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
 
 use anyhow::{Context, Result};
 use cias_election::founder::ledger::Ledger;
@@ -17,33 +17,18 @@ use cias_state::runtime;
 /// Reads the whole ledger, which is empty until an identity was assigned. Without the cluster file
 /// system this is [`ErrorClass::TryLater`]: a ledger that cannot be seen is not an empty one.
 pub fn read(root: &Sysroot) -> Result<Ledger> {
-    if !pmxcfs::is_mounted(root) {
-        return Err(ErrorClass::TryLater.error(format!(
-            "the cluster's file system is not mounted at /etc/pve, so the ledger cannot be read: {} shows why",
-            pmxcfs::status_advice(root)
-        )));
-    }
+    require_mounted(root, "the ledger cannot be read")?;
+
+    let is_denied = |error: &anyhow::Error| {
+        error.downcast_ref().map(io::Error::kind) == Some(ErrorKind::PermissionDenied)
+    };
+    let rows = match root.try_list_dir(LEDGER_DIR) {
+        Err(error) if is_denied(&error) => return Err(not_root_error()),
+        rows => rows?,
+    };
 
     let mut ledger = Ledger::default();
-    // A missing directory is an empty ledger; an unreadable one is an error.
-    let mut rows = match std::fs::read_dir(root.path(LEDGER_DIR)) {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(ledger),
-        Err(error) if error.kind() == ErrorKind::PermissionDenied => return Err(not_root_error()),
-        entries => entries
-            .and_then(|entries| {
-                entries
-                    .map(|entry| Ok(entry?.file_name()))
-                    .collect::<std::io::Result<Vec<_>>>()
-            })
-            .with_context(|| format!("reading {LEDGER_DIR}"))?,
-    };
-    rows.sort();
-
-    for name in rows
-        .iter()
-        .filter_map(|name| name.to_str())
-        .filter(|name| name.parse::<u8>().is_ok())
-    {
+    for name in rows.iter().filter(|name| name.parse::<u8>().is_ok()) {
         let file = format!("{LEDGER_DIR}/{name}");
         let text =
             std::fs::read_to_string(root.path(&file)).with_context(|| format!("reading {file}"))?;
@@ -69,6 +54,17 @@ pub fn of_snapshot(snapshot: &PmxcfsSnapshot) -> Option<Ledger> {
         }
     }
     Some(ledger)
+}
+
+/// Fails with [`ErrorClass::TryLater`] and this `consequence` while `/etc/pve` is not mounted.
+pub(crate) fn require_mounted(root: &Sysroot, consequence: &str) -> Result<()> {
+    if pmxcfs::is_mounted(root) {
+        return Ok(());
+    }
+    Err(ErrorClass::TryLater.error(format!(
+        "the cluster's file system is not mounted at /etc/pve, so {consequence}: {} shows why",
+        pmxcfs::status_advice(root)
+    )))
 }
 
 /// The error for a user who is not root.

@@ -52,28 +52,26 @@ pub(crate) fn repair_and_read_state(system: &System, name: &str) -> Result<Membe
         root_keys::remove_backup(root)?;
     }
 
-    match &state {
-        MembershipState::Foreign(_) | MembershipState::Removed(_) => {
-            Err(refusal(root, &state, name))
-        }
-        _ => Ok(state),
-    }
+    refuse_foreign_or_removed(root, &state, name)?;
+    Ok(state)
 }
 
-/// The error for a node that is in another cluster, or was removed from this one.
-pub(crate) fn refusal(root: &Sysroot, state: &MembershipState, name: &str) -> anyhow::Error {
-    ErrorClass::Refused.error(match state {
+/// Refuses a node that is in another cluster, or was removed from the cluster `name`.
+fn refuse_foreign_or_removed(root: &Sysroot, state: &MembershipState, name: &str) -> Result<()> {
+    let why = match state {
         MembershipState::Foreign(other) => format!(
             "{}: found the cluster {other:?}, wanted {name:?} (site.cluster_name) or none: a node is in one cluster; correct the \
              site file, or reinstall this node",
             cluster::of(root).shared_conf()
         ),
-        _ => format!(
+        MembershipState::Removed(_) => format!(
             "{}: this node was a member of a cluster and is in none now: if it was removed and \
              should join {name:?} again, remove that file and start `cias run`",
             last_cluster::MEMBER_OF_FILE
         ),
-    })
+        _ => return Ok(()),
+    };
+    Err(ErrorClass::Refused.error(why))
 }
 
 /// Waits until this node and `others` are online in the cluster `name`, with a proven quorum.
@@ -154,11 +152,9 @@ pub(crate) fn restore_own_keys(root: &Sysroot) -> Result<()> {
 /// The check of a step that makes this node a member of `cluster`, which `todo` describes.
 pub(crate) fn check(root: &Sysroot, cluster: &str, todo: String) -> Result<StepFinding> {
     let state = membership::classify(&ClusterObservation::read(root), cluster);
-    match state {
-        MembershipState::Complete => Ok(StepFinding::done()),
-        MembershipState::Foreign(_) | MembershipState::Removed(_) => {
-            Err(refusal(root, &state, cluster))
-        }
-        _ => Ok(StepFinding::todo(todo)),
+    refuse_foreign_or_removed(root, &state, cluster)?;
+    if state == MembershipState::Complete {
+        return Ok(StepFinding::done());
     }
+    Ok(StepFinding::todo(todo))
 }

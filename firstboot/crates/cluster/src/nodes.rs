@@ -107,9 +107,7 @@ pub fn read(root: &Sysroot) -> Result<Vec<NodeRow>> {
     let row = |entry: &LedgerEntry| {
         let name = &entry.identity.name;
         // A damaged status counts as none; the node publishes a new one soon.
-        let published = root
-            .read_trimmed(&pmxcfs::cias::node_status(name))
-            .and_then(|text| serde_json::from_str::<PublishedStatus>(&text).ok());
+        let published: Option<PublishedStatus> = root.read_json(&pmxcfs::cias::node_status(name));
         let is_member = entry.state == LedgerState::Member;
         Ok(NodeRow {
             machine: entry.machine,
@@ -120,7 +118,7 @@ pub fn read(root: &Sysroot) -> Result<Vec<NodeRow>> {
             address: entry.identity.address,
             ledger_state: entry.state.name(),
             online: is_member && members.is_online(name),
-            in_maintenance: is_member && root.try_exists(&peers::maintenance_marker(name))?,
+            in_maintenance: is_member && peers::is_in_maintenance(root, name)?,
             version: published
                 .as_ref()
                 .map(|published| published.version.clone()),

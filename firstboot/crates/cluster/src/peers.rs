@@ -41,11 +41,8 @@ impl NodeSshKeys {
     /// This node's keys; `None` until its root has one.
     pub fn read_local(root: &Sysroot) -> Option<Self> {
         let read = |path: &str| {
-            Some(
-                PublicKey::parse(&root.read_trimmed(path)?)
-                    .ok()?
-                    .without_comment(),
-            )
+            let key = PublicKey::parse(&root.read_trimmed(path)?).ok()?;
+            Some(key.without_comment())
         };
         let host = ["rsa", "ecdsa"].map(|kind| read(&format!("/etc/ssh/ssh_host_{kind}_key.pub")));
         Some(Self {
@@ -75,6 +72,11 @@ pub struct ClusterPeer {
 /// The file that exists while a node is in maintenance.
 pub fn maintenance_marker(name: &str) -> String {
     format!("{}/{name}", pmxcfs::cias::MAINTENANCE_DIR)
+}
+
+/// Whether `/etc/pve` marks the node `name` as in maintenance.
+pub fn is_in_maintenance(root: &Sysroot, name: &str) -> Result<bool> {
+    root.try_exists(&maintenance_marker(name))
 }
 
 /// All members by address, this node among them; none before it is in a cluster.
@@ -163,7 +165,7 @@ pub fn refresh(root: &Sysroot, me: &str) -> Result<bool> {
             address: identity.address,
             keys: NodeSshKeys::read_published(root, &identity.name)
                 .or_else(|| old_keys(&identity.name)),
-            in_maintenance: root.try_exists(&maintenance_marker(&identity.name))?,
+            in_maintenance: is_in_maintenance(root, &identity.name)?,
         });
     }
     save(root, &peers)?;

@@ -15,6 +15,9 @@ use serde::de::DeserializeOwned;
 
 use crate::peers::{ClusterPeer, PEER_KNOWN_HOSTS};
 
+/// How long a busy Master may take to answer.
+const BUSY_MASTER_TIMEOUT: Duration = Duration::from_mins(2);
+
 /// An ssh login as root on a member. The caller adds the command.
 pub fn ssh_command(system: &System, peer: &ClusterPeer) -> Result<Command> {
     let bind_address = format!(
@@ -45,6 +48,17 @@ pub fn ssh_command(system: &System, peer: &ClusterPeer) -> Result<Command> {
         .arg(format!("root@{}", peer.address))
         .env("HOME", "/root")
         .current_dir("/"))
+}
+
+/// Runs `shell_command` as root on the Master at `address`, for a node that has no list of members
+/// yet. It trusts the host keys in root's `known_hosts`.
+pub(crate) fn ssh_to_master(address: Ipv4Addr, shell_command: &str) -> Command {
+    Command::new("ssh")
+        .args(["-o", "BatchMode=yes", "-o", "ConnectTimeout=30"])
+        .arg(format!("root@{address}"))
+        .arg(shell_command)
+        .env("HOME", "/root")
+        .timeout(BUSY_MASTER_TIMEOUT)
 }
 
 /// Sends `request` to the hidden `command` on a member, and waits at most `timeout` for the reply.
@@ -80,7 +94,7 @@ pub fn call<T: DeserializeOwned>(
     Err(match ended {
         Ok(output) if output.code == ErrorClass::Usage as i32 => ErrorClass::Refused
             .error("install this one there with `dpkg -i`")
-            .context(OlderRelease(name.clone())),
+            .context(format!("{name} has an older version of cias-firstboot")),
         Ok(output) => unreachable(output.failure()),
         Err(_) => unreachable(format!("ssh was ended after {} s", timeout.as_secs())),
     })
@@ -93,16 +107,6 @@ pub struct NoAnswer(pub String);
 impl std::fmt::Display for NoAnswer {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(out, "{} does not answer", self.0)
-    }
-}
-
-/// The context of an error from [`call`] if the node with this name does not know the request.
-#[derive(Debug)]
-pub struct OlderRelease(String);
-
-impl std::fmt::Display for OlderRelease {
-    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(out, "{} has an older version of cias-firstboot", self.0)
     }
 }
 

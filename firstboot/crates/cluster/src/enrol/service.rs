@@ -34,10 +34,11 @@ const PRIVILEGE_SEPARATION_DIR: &str = "/run/sshd";
 /// How long sshd may take until it listens.
 const START_TIMEOUT: Duration = Duration::from_secs(10);
 
+const SERVICE_FILE_MODE: u32 = 0o600;
+
 struct ServiceFile {
     path: String,
     text: String,
-    mode: u32,
 }
 
 /// Makes sure that the service runs with the site's keys at `listen`, an address that this node has
@@ -58,7 +59,7 @@ pub fn ensure_running_with_command(
     let service_files = render_files(root, site, listen, command)?;
     let changed = service_files
         .iter()
-        .any(|file| !files::has_content(&root.path(&file.path), &file.text, file.mode));
+        .any(|file| !files::has_content(&root.path(&file.path), &file.text, SERVICE_FILE_MODE));
     if !changed && is_running(root) {
         return Ok(());
     }
@@ -68,7 +69,7 @@ pub fn ensure_running_with_command(
     stop(system)?;
     files::create_dir(&root.path(ENROL_CONFIG_DIR), 0o700)?;
     for file in &service_files {
-        files::write_if_changed(&root.path(&file.path), &file.text, file.mode)?;
+        files::write_if_changed(&root.path(&file.path), &file.text, SERVICE_FILE_MODE)?;
     }
     files::create_dir(&root.path(runtime::RUN_DIR), 0o755)?;
     files::create_dir(&root.path(PRIVILEGE_SEPARATION_DIR), 0o755)?;
@@ -77,20 +78,9 @@ pub fn ensure_running_with_command(
     system
         .runner
         .run(&Command::new("/usr/sbin/sshd").args(["-t", "-f", &config]))?;
-    let pid_file = root.path(PID_FILE).display().to_string();
-    let start = [
-        "--start",
-        "--oknodo",
-        "--pidfile",
-        &pid_file,
-        "--exec",
-        "/usr/sbin/sshd",
-        "--",
-        "-f",
-        &config,
-    ];
+
     // Joins that are under way must outlive a restart of the agent.
-    let start = Command::new("start-stop-daemon").args(start);
+    let start = start_stop_daemon(root, &["--start", "--oknodo"]).args(["--", "-f", &config]);
     system
         .runner
         .run(&init::detached(root, "enrolment sshd", start))?;
@@ -115,21 +105,16 @@ pub fn stop(system: &System) -> Result<()> {
     if !is_running(&system.root) {
         return Ok(());
     }
-    let pid_file = system.root.path(PID_FILE).display().to_string();
-    let stop = [
-        "--stop",
-        "--oknodo",
-        "--retry",
-        "10",
-        "--pidfile",
-        &pid_file,
-        "--exec",
-        "/usr/sbin/sshd",
-    ];
-    system
-        .runner
-        .run(&Command::new("start-stop-daemon").args(stop))?;
+    let stop = start_stop_daemon(&system.root, &["--stop", "--oknodo", "--retry", "10"]);
+    system.runner.run(&stop)?;
     Ok(())
+}
+
+fn start_stop_daemon(root: &Sysroot, action: &[&str]) -> Command {
+    let pid_file = root.path(PID_FILE).display().to_string();
+    Command::new("start-stop-daemon")
+        .args(action.iter().copied())
+        .args(["--pidfile", &pid_file, "--exec", "/usr/sbin/sshd"])
 }
 
 fn is_running(root: &Sysroot) -> bool {
@@ -160,15 +145,14 @@ fn render_files(
     )?;
     let host_key = format!("{}\n", site.secrets.enrol_host_key.trim());
 
-    let file = |name: &str, text, mode| ServiceFile {
+    let file = |name: &str, text| ServiceFile {
         path: format!("{ENROL_CONFIG_DIR}/{name}"),
         text,
-        mode,
     };
     Ok(vec![
-        file("host_key", host_key, 0o600),
-        file("authorized_keys", keys, 0o600),
-        file("sshd_config", config, 0o600),
+        file("host_key", host_key),
+        file("authorized_keys", keys),
+        file("sshd_config", config),
     ])
 }
 
@@ -272,7 +256,7 @@ mod tests {
         for item in render_files(&system.root, &site, LISTEN, FORCED_COMMAND).unwrap() {
             let path = system.root.path(&item.path);
             files::create_dir(path.parent().unwrap(), 0o700).unwrap();
-            files::write(&path, &item.text, item.mode).unwrap();
+            files::write(&path, &item.text, SERVICE_FILE_MODE).unwrap();
         }
         ensure_running(&system, &site, LISTEN).unwrap();
         assert_eq!(fake.lines(), [""; 0]);

@@ -11,6 +11,7 @@ use cias_platform::pmxcfs::cias::{ENROL_KEYS_DIR, ENROL_SERVERS_DIR, ENROL_WINDO
 use serde::{Deserialize, Serialize};
 
 use super::policy::{EnrolmentState, JoinApplication};
+use crate::ledger_store::require_mounted;
 
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct WindowFile {
@@ -19,22 +20,12 @@ pub(crate) struct WindowFile {
 
 /// Reads everything; [`ErrorClass::TryLater`] without the cluster's file system.
 pub fn read(root: &Sysroot) -> Result<EnrolmentState> {
-    if !pmxcfs::is_mounted(root) {
-        return Err(ErrorClass::TryLater.error(format!(
-            "the cluster's file system is not mounted at /etc/pve, so nobody knows who may join: {} shows why",
-            pmxcfs::status_advice(root)
-        )));
-    }
+    require_mounted(root, "nobody knows who may join")?;
 
-    let until = if root.exists(ENROL_WINDOW) {
-        read_json::<WindowFile>(root, ENROL_WINDOW)?.until
-    } else {
-        0
-    };
-    let mut enrolment = EnrolmentState {
-        window_open_until: until,
-        ..EnrolmentState::default()
-    };
+    let mut enrolment = EnrolmentState::default();
+    if root.exists(ENROL_WINDOW) {
+        enrolment.window_open_until = read_json::<WindowFile>(root, ENROL_WINDOW)?.until;
+    }
 
     // A name with a dot is a file that is still being written.
     for name in root
@@ -64,11 +55,8 @@ pub(crate) fn set_window(root: &Sysroot, until: u64) -> Result<()> {
 }
 
 pub fn save_application(root: &Sysroot, application: &JoinApplication) -> Result<()> {
-    write_durably(
-        root,
-        &format!("{ENROL_SERVERS_DIR}/{}", application.machine),
-        application,
-    )
+    let file = format!("{ENROL_SERVERS_DIR}/{}", application.machine);
+    write_durably(root, &file, application)
 }
 
 /// The public key with which a server was admitted.
@@ -87,12 +75,7 @@ pub fn save_admitted_key(root: &Sysroot, machine: MachineId, key: &str) -> Resul
 }
 
 fn write_durably(root: &Sysroot, file: &str, value: &impl Serialize) -> Result<()> {
-    if !pmxcfs::is_mounted(root) {
-        return Err(ErrorClass::TryLater.error(format!(
-            "the cluster's file system is not mounted at /etc/pve, so nothing can be kept: {} shows why",
-            pmxcfs::status_advice(root)
-        )));
-    }
+    require_mounted(root, "nothing can be kept")?;
 
     let text = serde_json::to_string(value).context("writing JSON")? + "\n";
     pmxcfs::write_shared(&root.path(file), text)?;

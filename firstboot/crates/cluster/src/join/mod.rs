@@ -1,7 +1,6 @@
 //! The step that joins the cluster: admission by the Master, `pvecm add`, and the rollback if that
 //! fails.
 
-mod rollback;
 mod session;
 pub mod trust;
 
@@ -15,7 +14,10 @@ use cias_host::runner::CancelToken;
 use cias_host::system::System;
 use cias_host::{files, hosts};
 use cias_machine::facts::ServerFacts;
-use cias_platform::cluster::{self, daemon, database, durability, liveness, pvecm};
+use cias_platform::cluster::members::is_cluster_configured;
+use cias_platform::cluster::{
+    self, daemon, database, durability, ha_fencing, liveness, pvecm, stack,
+};
 use cias_site::{NodeIdentity, Site};
 use cias_state::agent::{self, AgentStateFile};
 use cias_state::journal;
@@ -25,12 +27,16 @@ use cias_state::step::{EXPECTED_LONG_STEP_DURATION, Step, StepFinding};
 use self::session::JoinSession;
 use crate::enrol::protocol::{JoinRequest, JoinWelcome, NodeMessage, PROTOCOL_VERSION};
 use crate::membership::{ClusterObservation, MembershipState};
+use crate::membership_steps::{self, CLUSTER_VISIBLE_TIMEOUT, QUORUM_TIMEOUT, wait_for_members};
 use crate::networks::links;
 use crate::probe::{self, ProbeOutcome};
-use crate::{enrol, last_cluster, ledger_store, membership_steps, mismatch, root_keys};
+use crate::{enrol, last_cluster, ledger_store, mismatch, root_keys};
 
 /// How long `pvecm add` may take: by itself it waits for quorum for ever.
 pub const PVECM_ADD_TIMEOUT: Duration = Duration::from_mins(5);
+
+/// The prefix that the old database's files get in a rollback; the next one replaces them.
+const OLD_DATABASE_PREFIX: &str = "cias-before-";
 
 /// Checks whether multicast passes; tests replace it.
 type MulticastProbe = fn(&str, Ipv4Addr, Ipv4Addr) -> Result<ProbeOutcome>;
@@ -86,11 +92,8 @@ impl JoinClusterStep {
             key: trust::ensure_root_key(system)?,
         };
 
-        let session = JoinSession::open(
-            system,
-            &self.site,
-            offering_master.unwrap_or(self.site.network.vip),
-        )?;
+        let master = offering_master.unwrap_or(self.site.network.vip);
+        let session = JoinSession::open(system, &self.site, master)?;
         let waiting_for_file = system.root.path(WAITING_FOR_FILE);
         let admission = session.request_admission(request, |reason| {
             let sentence = format!("the Master has this node wait: {reason}");
@@ -150,12 +153,11 @@ impl JoinClusterStep {
         mismatch::record(&system.root, difference.as_ref())?;
         (self.prepare_storage)(system)?;
 
-        let stack = cluster::of(&system.root);
-        if let Some(group) = stack.multicast_group(self.cluster_name()) {
+        if let Some(group) = cluster::of(&system.root).multicast_group(self.cluster_name()) {
             self.require_multicast(welcome, group)?;
         }
-        if rollback::is_needed(&system.root) {
-            rollback::roll_back(system)?;
+        if is_cluster_configured(&system.root) {
+            roll_back(system)?;
         }
         root_keys::back_up(&system.root)?;
         database::set_aside_stale_key(&system.root)?;
@@ -170,12 +172,12 @@ impl JoinClusterStep {
         let others = [welcome.master.as_str()];
         // If `pvecm add` has configured nothing, there is nothing to wait for, and other nodes wait
         // to join.
-        let timeout = if rollback::is_needed(&system.root) {
-            membership_steps::CLUSTER_VISIBLE_TIMEOUT
+        let timeout = if is_cluster_configured(&system.root) {
+            CLUSTER_VISIBLE_TIMEOUT
         } else {
             Duration::ZERO
         };
-        if membership_steps::wait_for_members(system, self.cluster_name(), &others, timeout)? {
+        if wait_for_members(system, self.cluster_name(), &others, timeout)? {
             // Once the Master has confirmed the join, its quorum may depend on this node's return.
             return durability::sync_membership(&system.root);
         }
@@ -189,10 +191,10 @@ impl JoinClusterStep {
             "`pvecm add {}` did not make this node a member that sees {}, and was rolled back; it said: {output}; {} shows more",
             welcome.address,
             welcome.master,
-            stack.log_advice(),
+            cluster::of(&system.root).log_advice(),
         );
-        if rollback::is_needed(&system.root) {
-            match rollback::roll_back(system) {
+        if is_cluster_configured(&system.root) {
+            match roll_back(system) {
                 Ok(()) => {}
                 Err(error) if ErrorClass::of(&error) == ErrorClass::Interrupted => {
                     return Err(error);
@@ -234,12 +236,7 @@ impl JoinClusterStep {
         }
 
         daemon::start(system)?;
-        if membership_steps::wait_for_members(
-            system,
-            self.cluster_name(),
-            &[],
-            membership_steps::QUORUM_TIMEOUT,
-        )? {
+        if wait_for_members(system, self.cluster_name(), &[], QUORUM_TIMEOUT)? {
             return Ok(());
         }
         self.join(system)
@@ -262,9 +259,7 @@ impl JoinClusterStep {
         }
 
         log::info!("waits until the Master has confirmed the join");
-        liveness::wait_until(system.runner, membership_steps::QUORUM_TIMEOUT, || {
-            !is_offered()
-        })?;
+        liveness::wait_until(system.runner, QUORUM_TIMEOUT, || !is_offered())?;
         if ClusterObservation::read(root).is_quorate {
             return Ok(());
         }
@@ -310,6 +305,28 @@ fn make_retryable(error: anyhow::Error) -> anyhow::Error {
     } else {
         error
     }
+}
+
+/// Takes this node out of the cluster that it is configured for, and gives it an empty database
+/// (docs/dev/facts.md 16). An interrupted rollback is repeated from the beginning: the configuration
+/// goes after the database, and until then the node counts as half-joined.
+fn roll_back(system: &System) -> Result<()> {
+    let root = &system.root;
+    log::info!("the join is rolled back: this node stands alone again");
+
+    ha_fencing::while_disarmed(system, || {
+        // This complains if the daemon does not run, which does not matter.
+        cluster::of(root).withdraw(system)?;
+        stack::stop_pmxcfs(system)?;
+        database::discard(root, OLD_DATABASE_PREFIX)?;
+        stack::start_pmxcfs(system)
+    })?;
+    root_keys::restore(root)?;
+    stack::restart_services(system, &stack::DATABASE_READERS)?;
+
+    // The next try backs the keys up again: an administrator may remove one in the meantime.
+    durability::sync_pmxcfs(root)?;
+    root_keys::remove_backup(root)
 }
 
 #[cfg(test)]

@@ -56,14 +56,9 @@ impl JoinSession {
             None => system.root.read_text(trust::ROOT_PRIVATE_KEY)?,
         };
         files::write(&key, format!("{}\n", secret.trim()), 0o600)?;
-        files::write(
-            &known_hosts,
-            format!(
-                "{HOST_KEY_ALIAS} {}\n",
-                site.secrets.enrol_host_key_public.trim()
-            ),
-            0o600,
-        )?;
+        let host_key = site.secrets.enrol_host_key_public.trim();
+        let pinned = format!("{HOST_KEY_ALIAS} {host_key}\n");
+        files::write(&known_hosts, pinned, 0o600)?;
 
         let mut ssh = Command::new("ssh").args(["-T", "-p", &site.enrol.port.to_string(), "-i"]);
         ssh = ssh.arg(key.display().to_string());

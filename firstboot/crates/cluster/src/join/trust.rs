@@ -1,9 +1,6 @@
 //! The ssh keys of a join: the Master accepts the key of this node's root, and root then knows the
 //! Master's host keys. Nothing from the network is accepted unchecked.
 
-use std::net::Ipv4Addr;
-use std::time::Duration;
-
 use anyhow::{Context, Result};
 use cias_host::files;
 use cias_host::outcome::ErrorClass;
@@ -13,6 +10,7 @@ use cias_host::system::System;
 use cias_site::values;
 
 use crate::enrol::protocol::JoinWelcome;
+use crate::remote;
 
 const ROOT_SSH_DIR: &str = "/root/.ssh";
 pub(super) const ROOT_PRIVATE_KEY: &str = "/root/.ssh/id_rsa";
@@ -61,11 +59,8 @@ pub(crate) fn ensure_root_key(system: &System) -> Result<String> {
         return Ok(key);
     }
 
-    let output = system.runner.run(
-        &Command::new("ssh-keygen")
-            .args(["-y", "-f"])
-            .arg(shown(ROOT_PRIVATE_KEY)),
-    )?;
+    let print_public = Command::new("ssh-keygen").args(["-y", "-f", &shown(ROOT_PRIVATE_KEY)]);
+    let output = system.runner.run(&print_public)?;
     let key = output.stdout.trim().to_owned();
     files::write(&root.path(ROOT_PUBLIC_KEY), format!("{key}\n"), 0o644)?;
     Ok(key)
@@ -74,7 +69,15 @@ pub(crate) fn ensure_root_key(system: &System) -> Result<String> {
 /// Pins the Master's host keys from its welcome, and verifies that the Master lets root log in.
 pub fn trust_master(system: &System, welcome: &JoinWelcome) -> Result<()> {
     write_host_keys(system, welcome)?;
-    verify_login(system, welcome.address)
+
+    let address = welcome.address;
+    let login = remote::ssh_to_master(address, "true");
+    system.runner.run(&login).with_context(|| {
+        format!(
+            "the Master at {address} does not let root of this node in, although it took its key"
+        )
+    })?;
+    Ok(())
 }
 
 /// Replaces the Master's lines in root's `known_hosts` by the keys of its welcome.
@@ -94,26 +97,8 @@ pub(super) fn write_host_keys(system: &System, welcome: &JoinWelcome) -> Result<
     files::create_dir(&system.root.path(ROOT_SSH_DIR), 0o700)?;
     let mut text = files::read_editable(&known_hosts)?.unwrap_or_default();
     files::ensure_final_newline(&mut text);
-    files::write(
-        &known_hosts,
-        files::encode_lossless(&(text + &lines)),
-        0o600,
-    )
-}
-
-fn verify_login(system: &System, address: Ipv4Addr) -> Result<()> {
-    let login = Command::new("ssh")
-        .args(["-o", "BatchMode=yes", "-o", "ConnectTimeout=30"])
-        .arg(format!("root@{address}"))
-        .arg("true")
-        .env("HOME", "/root")
-        .timeout(Duration::from_mins(2));
-    system.runner.run(&login).with_context(|| {
-        format!(
-            "the Master at {address} does not let root of this node in, although it took its key"
-        )
-    })?;
-    Ok(())
+    text.push_str(&lines);
+    files::write(&known_hosts, files::encode_lossless(&text), 0o600)
 }
 
 /// The `known_hosts` lines for the Master. Text from the network must not smuggle in another line.
@@ -126,26 +111,19 @@ fn known_hosts_lines(welcome: &JoinWelcome) -> Result<String> {
         ))
     })?;
 
-    let mut text = String::new();
+    let mut lines = Vec::new();
     for key in &welcome.host_keys {
         if key.chars().any(char::is_control)
             || PublicKeyLine::parse(key).is_none_or(|key| !key.prefix.is_empty())
         {
             return Err(bad("a host key is not in the form `TYPE BASE64`".to_owned()));
         }
-        text.extend([
-            &welcome.address.to_string(),
-            ",",
-            &welcome.master,
-            " ",
-            key,
-            "\n",
-        ]);
+        lines.push(format!("{},{} {key}\n", welcome.address, welcome.master));
     }
-    if text.is_empty() {
+    if lines.is_empty() {
         return Err(bad("it has no host key".to_owned()));
     }
-    Ok(text)
+    Ok(lines.concat())
 }
 
 #[cfg(test)]

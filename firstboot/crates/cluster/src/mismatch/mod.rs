@@ -10,16 +10,15 @@ pub mod compare;
 
 use std::fmt::Write;
 use std::net::Ipv4Addr;
-use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use cias_host::files;
-use cias_host::runner::Command;
 use cias_host::system::{Sysroot, System};
 use cias_platform::packages;
 use cias_state::shared_storage::SharedStorage;
 
 use self::compare::MOOSEFS_PACKAGES;
+use crate::remote;
 
 pub use self::compare::{NodeSoftware, PackageMismatch};
 
@@ -32,9 +31,6 @@ pub const KEEPALIVED_PROGRAM: &str = "/usr/sbin/keepalived";
 /// The last line of a Master's answer, which also proves that the answer is complete.
 const HAS_KEEPALIVED: &str = "keepalived: yes";
 const LACKS_KEEPALIVED: &str = "keepalived: no";
-
-/// How long a busy Master may take to answer.
-const QUERY_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// Must this node stay away from the VIP and the election? A record that cannot be read counts too.
 pub fn excludes_failover(root: &Sysroot) -> bool {
@@ -101,12 +97,7 @@ pub fn compare_with_master(
     name: &str,
     address: Ipv4Addr,
 ) -> Result<Option<PackageMismatch>> {
-    let ssh = Command::new("ssh")
-        .args(["-o", "BatchMode=yes", "-o", "ConnectTimeout=30"])
-        .arg(format!("root@{address}"))
-        .arg(package_query())
-        .env("HOME", "/root")
-        .timeout(QUERY_TIMEOUT);
+    let ssh = remote::ssh_to_master(address, &package_query());
     let cluster = system
         .runner
         .run(&ssh)

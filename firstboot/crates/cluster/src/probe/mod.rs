@@ -124,7 +124,6 @@ pub fn probe_within(
     let started = Instant::now();
     let mut asked = BTreeSet::<Nonce>::new();
     let mut answered = BTreeSet::new();
-    let mut sent = 0;
     let mut next_request_at = Duration::ZERO;
 
     while started.elapsed() < timeout && answered.len() < REQUIRED_REPLIES {
@@ -133,7 +132,6 @@ pub fn probe_within(
             let nonce = fastrand::u128(..).to_be_bytes();
             sockets.send(ProbeFrame::Request(nonce), key)?;
             asked.insert(nonce);
-            sent += 1;
         }
         if let Some(ProbeFrame::Reply(nonce)) = sockets.receive(key)?
             && asked.contains(&nonce)
@@ -143,7 +141,7 @@ pub fn probe_within(
     }
 
     Ok(ProbeOutcome {
-        asked: sent,
+        asked: asked.len(),
         answered: answered.len(),
     })
 }

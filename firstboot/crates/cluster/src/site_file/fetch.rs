@@ -4,7 +4,6 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow};
-use cias_election::founder::ledger::LedgerState;
 use cias_host::outcome::ErrorClass;
 use cias_host::system::System;
 use cias_site::former_defaults::{self, KEEPING_LINE, is_former_release};
@@ -44,7 +43,7 @@ pub struct SiteUpdate {
 pub fn find_update(system: &System, me: &str) -> Result<Option<SiteUpdate>> {
     let root = &system.root;
     let mut others = nodes::read(root)?;
-    others.retain(|node| node.name != me && node.ledger_state == LedgerState::Member.name());
+    others.retain(|node| node.name != me && node.is_member());
     if others.is_empty() {
         return Ok(None);
     }

@@ -111,18 +111,11 @@ pub fn replace(root: &Sysroot, text: &str) -> Result<bool> {
     parse(root, text)?;
     files::copy(&path, &root.path(PREVIOUS_SITE_FILE))?;
     let has_changed = files::write_if_changed(&path, text, 0o600)?;
-    remove_upgrade_marker(root, text)?;
-    Ok(has_changed)
-}
-
-/// Removes the upgrade's marker once this node's new site file, `text`, means the same without it.
-fn remove_upgrade_marker(root: &Sysroot, text: &str) -> Result<()> {
-    if former_defaults::keep(text) != text {
-        return Ok(());
+    // The upgrade's marker goes once the file means the same without it.
+    if former_defaults::keep(text) == text {
+        files::remove(&former_defaults::upgrade_marker(&path))?;
     }
-    files::remove(&former_defaults::upgrade_marker(
-        &root.path(installed::SITE_FILE),
-    ))
+    Ok(has_changed)
 }
 
 #[cfg(test)]
