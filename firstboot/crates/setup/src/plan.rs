@@ -2,7 +2,7 @@
 
 use anyhow::Result;
 use cias_host::system::{Sysroot, System};
-use cias_host::text::write_line;
+use cias_host::text;
 use cias_site::{Site, installed};
 use cias_state::journal;
 use cias_state::step::{Step, StepFinding};
@@ -48,33 +48,29 @@ pub struct PlannedStep {
 
 /// Plans both stages. Needs root: the site file holds secrets.
 pub fn plan(root: &Sysroot) -> Result<RunPlan> {
-    plan_stages(root, &installed::load(root)?)
+    let site = installed::load(root)?;
+    let runner = cias_platform::programs::runner();
+    plan_stages(&System::new(root.clone(), &runner), &site)
 }
 
 /// Plans what `cias setup` does with `site`: the steps that prepare the renaming, then both stages.
-pub(crate) fn plan_with_setup(root: &Sysroot, site: &Site) -> Result<RunPlan> {
-    let mut planned = plan_stages(root, site)?;
+pub(crate) fn plan_with_setup(system: &System, site: &Site) -> Result<RunPlan> {
+    let mut planned = plan_stages(system, site)?;
     let _muted = cias_host::logging::mute();
-    let host = cias_platform::programs::runner();
-    let system = System::new(root.clone(), &host);
-    let steps = check_steps(&rename::steps(site), &system)?;
-    planned.stages.insert(
-        0,
-        PlannedStage {
-            name: rename::SETUP_STAGE,
-            settled: false,
-            steps,
-        },
-    );
+    let setup_stage = PlannedStage {
+        name: rename::SETUP_STAGE,
+        settled: false,
+        steps: check_steps(&rename::steps(site), system)?,
+    };
+    planned.stages.insert(0, setup_stage);
     Ok(planned)
 }
 
-fn plan_stages(root: &Sysroot, site: &Site) -> Result<RunPlan> {
+fn plan_stages(system: &System, site: &Site) -> Result<RunPlan> {
+    let root = &system.root;
     let _muted = cias_host::logging::mute();
-    let host = cias_platform::programs::runner();
-    let system = System::new(root.clone(), &host);
 
-    let plan = node::plan_identity(site, &system)?;
+    let plan = node::plan_identity(site, system)?;
     let state = journal::read(root)?.unwrap_or_default();
     let settled = identity::hardware::is_identity_complete(&state);
     // The state once the identity is settled.
@@ -84,21 +80,18 @@ fn plan_stages(root: &Sysroot, site: &Site) -> Result<RunPlan> {
         ..state
     };
 
-    let stages = BootStage::ALL
-        .into_iter()
-        .map(|stage| {
-            let steps = match stage {
-                BootStage::Identity => plan.steps(),
-                BootStage::Provision => provision::steps_to_run(root, site, &settled_state)?,
-            };
-            let settled = settled && stage == BootStage::Identity;
-            Ok(PlannedStage {
-                name: stage.name(),
-                settled,
-                steps: check_steps(&steps, &system)?,
-            })
-        })
-        .collect::<Result<_>>()?;
+    let mut stages = Vec::new();
+    for stage in BootStage::ALL {
+        let steps = match stage {
+            BootStage::Identity => plan.steps(),
+            BootStage::Provision => provision::steps_to_run(root, site, &settled_state)?,
+        };
+        stages.push(PlannedStage {
+            name: stage.name(),
+            settled: settled && stage == BootStage::Identity,
+            steps: check_steps(&steps, system)?,
+        });
+    }
 
     Ok(RunPlan {
         role: plan.role.as_str(),
@@ -126,7 +119,6 @@ fn check_steps(steps: &[Box<dyn Step>], system: &System) -> Result<Vec<PlannedSt
 
 /// Formats the plan for people.
 pub fn format_plan(plan: &RunPlan) -> String {
-    let mut text = String::new();
     let identity = match (&plan.fqdn, plan.address) {
         (Some(fqdn), Some(address)) => format!(": {fqdn}, {address}"),
         _ => String::new(),
@@ -135,7 +127,7 @@ pub fn format_plan(plan: &RunPlan) -> String {
         .reason
         .as_ref()
         .map_or(String::new(), |reason| format!(": {reason}"));
-    append_line(&mut text, format_args!("{}{identity}{reason}", plan.role));
+    let mut lines = vec![format!("{}{identity}{reason}", plan.role)];
 
     for stage in &plan.stages {
         let settled = if stage.settled {
@@ -143,9 +135,9 @@ pub fn format_plan(plan: &RunPlan) -> String {
         } else {
             ""
         };
-        append_line(&mut text, format_args!("{}{settled}", stage.name));
+        lines.push(format!("{}{settled}", stage.name));
         if stage.name == journal::IDENTITY_STAGE {
-            append_line(&mut text, format_args!("  NICs: {}", plan.nic_summary));
+            lines.push(format!("  NICs: {}", plan.nic_summary));
         }
         for (index, step) in stage.steps.iter().enumerate() {
             let done = if step.todo.is_empty() {
@@ -155,22 +147,14 @@ pub fn format_plan(plan: &RunPlan) -> String {
             };
             let number = index + 1;
             let count = stage.steps.len();
-            append_line(
-                &mut text,
-                format_args!("  step {number} of {count}: {}{done}", step.name),
-            );
+            lines.push(format!("  step {number} of {count}: {}{done}", step.name));
             for sentence in &step.todo {
-                append_line(&mut text, format_args!("    - {sentence}"));
+                lines.push(format!("    - {sentence}"));
             }
             for warning in &step.warnings {
-                append_line(&mut text, format_args!("    ! {warning}"));
+                lines.push(format!("    ! {warning}"));
             }
         }
     }
-    text
-}
-
-fn append_line(text: &mut String, line: std::fmt::Arguments) {
-    // Writing to a string cannot fail.
-    let _ = write_line(text, line);
+    lines.iter().map(|line| text::line(line) + "\n").collect()
 }

@@ -15,7 +15,7 @@ use cias_host::{files, logging};
 use cias_master::keepalived;
 use cias_platform::cluster::node_files;
 use cias_platform::json_file::{JsonFile, Strict};
-use cias_platform::{command, pmxcfs};
+use cias_platform::{command, init, pmxcfs};
 use cias_site::{NodeIdentity, installed};
 use cias_state::catalog::{self, InRemoval};
 use cias_state::journal::{self, Journal, JournalState};
@@ -23,8 +23,6 @@ use cias_state::step::{Step, StepFinding};
 use cias_state::{pause, port_delay, role, runtime};
 use cias_storage::moosefs;
 use serde::{Deserialize, Serialize};
-
-use crate::adopt;
 
 /// How long a boot waits for a Master once it hears another node. After a site-wide power cut there
 /// is none.
@@ -103,33 +101,28 @@ pub fn wait_for_membership_verdict(root: &Sysroot) -> Result<()> {
         return Ok(());
     }
 
-    command::logged(
-        root,
-        "cias await-verdict",
-        logging::FIRSTBOOT_LOG,
-        |system| {
-            let has_verdict = || {
-                root.exists(runtime::IDENTITY_CONFIRMED_MARKER) || root.exists(pause::REJOIN_MARKER)
-            };
-            let view_with_peers =
-                || ElectorView::read_fresh(root).filter(|view| view.reachable().count() > 1);
+    let command_line = "cias await-verdict";
+    command::logged(root, command_line, logging::FIRSTBOOT_LOG, |system| {
+        let has_verdict =
+            || root.exists(runtime::IDENTITY_CONFIRMED_MARKER) || root.exists(pause::REJOIN_MARKER);
+        let view_with_peers =
+            || ElectorView::read_fresh(root).filter(|view| view.reachable().count() > 1);
 
-            // The switch port may block at first.
-            let hears_cluster = Wait::new(system.runner, port_delay::MAX_FORWARDING_DELAY)
-                .until(|| Ok(has_verdict() || view_with_peers().is_some()))?;
-            if hears_cluster {
-                Wait::new(system.runner, MASTER_TIMEOUT).until(|| {
-                    Ok(has_verdict()
-                        || view_with_peers().is_some_and(|view| is_in_current_voter_set(&view)))
-                })?;
-            }
+        // The switch port may block at first.
+        let hears_cluster = Wait::new(system.runner, port_delay::MAX_FORWARDING_DELAY)
+            .until(|| Ok(has_verdict() || view_with_peers().is_some()))?;
+        if hears_cluster {
+            Wait::new(system.runner, MASTER_TIMEOUT).until(|| {
+                Ok(has_verdict()
+                    || view_with_peers().is_some_and(|view| is_in_current_voter_set(&view)))
+            })?;
+        }
 
-            // A removed node is about to reboot, and must not start the cluster's services first.
-            Wait::new(system.runner, REBOOT_TIMEOUT)
-                .until(|| Ok(!root.exists(pause::REJOIN_MARKER)))?;
-            Ok(())
-        },
-    )
+        // A removed node is about to reboot, and must not start the cluster's services first.
+        Wait::new(system.runner, REBOOT_TIMEOUT)
+            .until(|| Ok(!root.exists(pause::REJOIN_MARKER)))?;
+        Ok(())
+    })
 }
 
 /// Is this node in the newest voter set? Every majority knows that set, and a removed node is not
@@ -161,7 +154,7 @@ pub(crate) fn reset_removed_node(system: &System, journal: &mut Journal) -> Resu
     if !is_merge {
         files::write(&root.path(installed::NEVER_FOUNDER_MARKER), "", 0o644)?;
     }
-    adopt::hold_services(system)?;
+    init::hold_proxmox_services(system)?;
 
     // If the journal has no identity, an interrupted run has got beyond this point.
     if let Some(identity) = &journal.state().identity {

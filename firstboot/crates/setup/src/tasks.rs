@@ -5,21 +5,23 @@ use std::collections::BTreeSet;
 use cias_site::Site;
 use cias_state::periodic::Task;
 
-use crate::network;
+use crate::network::{self, ADMISSION_INTERVAL, CHECK_INTERVAL};
 
 pub fn of_node() -> Vec<Task> {
     vec![
-        Task::new("network-settings", network::CHECK_INTERVAL, |node| {
-            network::apply_due_settings(node.root)
-        }),
-        Task::new("node-guests", network::CHECK_INTERVAL, |node| {
+        Task::new(
+            "network-settings",
+            CHECK_INTERVAL,
+            network::apply_due_settings,
+        ),
+        Task::new("node-guests", CHECK_INTERVAL, |node| {
             network::find_node_guests(node.root)
         }),
         Task::with(
             "guest-ports",
-            network::ADMISSION_INTERVAL,
+            ADMISSION_INTERVAL,
             None,
-            |facts, node| network::follow_guest_ports(node.root, facts),
+            network::follow_guest_ports,
         ),
     ]
 }
@@ -29,9 +31,9 @@ pub fn of_site(site: &Site) -> Vec<Task> {
     vec![
         Task::with(
             "admitted-nodes",
-            network::ADMISSION_INTERVAL,
+            ADMISSION_INTERVAL,
             BTreeSet::new(),
-            |known, node| network::admit_current_nodes(node.root, known),
+            network::admit_current_nodes,
         )
         .only_if(site.moosefs.is_closed()),
     ]

@@ -38,8 +38,6 @@ use cias_storage::disks::DataDisks;
 use crate::node::BootStage;
 use crate::{plan, run};
 
-pub(super) use rename::hold_services;
-
 /// What `cias setup` was asked for.
 #[derive(Clone, Debug)]
 pub struct SetupRequest {
@@ -106,7 +104,7 @@ fn confirm_and_begin(
         let _muted = cias_host::logging::mute();
         DataDisks::new(&loaded.site).planned_formats(system)?
     };
-    let mut plan = plan::format_plan(&plan::plan_with_setup(root, &loaded.site)?);
+    let mut plan = plan::format_plan(&plan::plan_with_setup(system, &loaded.site)?);
     plan.extend(request.priority.map(priority::describe_plan));
     plan.push_str(&secrets::describe_plan(&given, request.keep_file));
     std::io::stdout()
@@ -157,10 +155,9 @@ fn continue_setup(system: &System, show_banner: run::ShowBanner) -> Result<()> {
         again: false,
         show_banner,
     });
-    let waits = identity_result
-        .as_ref()
-        .is_err_and(|error| ErrorClass::of(error) == ErrorClass::TryLater);
-    if identity_result.is_err() && !waits {
+    if let Err(error) = &identity_result
+        && ErrorClass::of(error) != ErrorClass::TryLater
+    {
         return identity_result;
     }
 

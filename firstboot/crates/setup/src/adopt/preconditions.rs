@@ -4,6 +4,7 @@
 use std::net::Ipv4Addr;
 
 use anyhow::Result;
+use cias_host::interfaces::INTERFACES_FILE;
 use cias_host::system::Sysroot;
 use cias_machine::facts::{Nic, ServerFacts};
 use cias_platform::cluster::stack::PMXCFS_SERVICE;
@@ -12,12 +13,6 @@ use cias_platform::release::{self, Support};
 use cias_platform::{cluster, init, pmxcfs};
 use cias_site::Site;
 use cias_state::journal::{self, JournalState};
-
-/// Files that a cluster may have left on a node (docs/dev/facts.md 16).
-fn cluster_files(root: &Sysroot) -> [&'static str; 3] {
-    let stack = cluster::of(root);
-    [stack.shared_conf(), stack.local_conf(), stack.key_file()]
-}
 
 /// What the preconditions are checked against.
 #[derive(Clone, Debug, Default)]
@@ -40,23 +35,21 @@ pub(crate) struct ServerSurvey {
 
 impl ServerSurvey {
     pub(crate) fn read(root: &Sysroot, facts: &ServerFacts) -> Result<Self> {
+        let stack = cluster::of(root);
+        // What a cluster may have left on a node (docs/dev/facts.md 16).
+        let mut cluster_files = vec![stack.shared_conf(), stack.local_conf(), stack.key_file()];
+        cluster_files.retain(|path| root.exists(path));
+
         Ok(Self {
             pve_version: facts.hardware.pve_version.clone(),
             is_pmxcfs_mounted: root.exists(pmxcfs::LOCAL_NODE_LINK),
-            cluster_files: cluster_files(root)
-                .into_iter()
-                .filter(|path| root.exists(path))
-                .collect(),
+            cluster_files,
             guests: GuestList::read(root)
                 .ok()
                 .map(|list| list.ids.keys().map(ToString::to_string).collect()),
             journal: journal::read(root)?.unwrap_or_default(),
             nics: facts.used_nics().cloned().collect(),
-            addresses: configured_addresses(
-                &root
-                    .read_text("/etc/network/interfaces")
-                    .unwrap_or_default(),
-            ),
+            addresses: configured_addresses(&root.read_text(INTERFACES_FILE).unwrap_or_default()),
         })
     }
 

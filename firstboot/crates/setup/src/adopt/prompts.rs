@@ -56,11 +56,8 @@ pub(crate) fn load_site_interactively(path: &Path) -> Result<LoadedSite> {
     let mut answers = Vec::new();
     for prompt in &PROMPTS {
         if findings.iter().any(|finding| prompt.answers(finding)) {
-            answers.push((
-                prompt.table,
-                prompt.key,
-                prompt_until_valid(prompt.key, prompt.question)?,
-            ));
+            let answer = prompt_until_valid(prompt.key, prompt.question)?;
+            answers.push((prompt.table, prompt.key, answer));
         }
     }
     drop(ctrl_c);
@@ -95,16 +92,11 @@ fn can_prompt_for(finding: &Finding) -> bool {
 
 fn validate_answer(key: &str, answer: &str) -> Result<(), String> {
     match key {
-        "domain" => {
-            values::node_domain(answer)?;
-        }
-        "mail" => {
-            values::mail(answer)?;
-        }
-        _ if answer == "yes" => {}
-        _ => return Err("yes, or Ctrl-C".to_owned()),
+        "domain" => values::node_domain(answer).map(drop),
+        "mail" => values::mail(answer).map(drop),
+        _ if answer == "yes" => Ok(()),
+        _ => Err("yes, or Ctrl-C".to_owned()),
     }
-    Ok(())
 }
 
 fn prompt_until_valid(key: &str, question: &str) -> Result<String> {

@@ -6,6 +6,7 @@
 //! next boot continues after a power cut.
 
 use anyhow::{Context, Result};
+use cias_cluster::root_keys::ROOT_AUTHORIZED_KEYS;
 use cias_host::outcome::ErrorClass;
 use cias_host::system::{Sysroot, System};
 use cias_host::{files, ssh_keys};
@@ -39,7 +40,6 @@ const DATABASE_REPLACED_MARKER: &str = "/var/lib/cias/database-renewed";
 const NEW_DATABASE: &str = "/var/lib/pve-cluster/config.db.cias-new";
 /// The old database is kept, in case an administrator misses something.
 const OLD_DATABASE: &str = "/var/lib/pve-cluster/config.db.before-cias";
-const ROOT_AUTHORIZED_KEYS: &str = "/root/.ssh/authorized_keys";
 
 /// The steps, in their order.
 pub(crate) fn steps(site: &Site) -> Vec<Box<dyn Step>> {
@@ -107,12 +107,6 @@ impl Step for SaveSettingsStep {
         files::write(&system.root.path(CARRY_OVER_FILE), text, 0o600)?;
         Ok(Vec::new())
     }
-}
-
-/// Keeps the services of Proxmox VE from starting until the identity is settled.
-pub(crate) fn hold_services(system: &System) -> Result<()> {
-    HoldServicesStep.apply(system)?;
-    Ok(())
 }
 
 /// Keeps the services from starting, as the package does under the installer; *identity* releases
@@ -279,11 +273,10 @@ impl Step for ReplaceDatabaseStep {
         // first.
         if !root.try_exists(OLD_DATABASE)? {
             for suffix in ["-wal", "-shm", ""] {
-                if root.try_exists(&format!("{DATABASE_FILE}{suffix}"))? {
-                    files::rename(
-                        &root.path(&format!("{DATABASE_FILE}{suffix}")),
-                        &root.path(&format!("{OLD_DATABASE}{suffix}")),
-                    )?;
+                let file = format!("{DATABASE_FILE}{suffix}");
+                if root.try_exists(&file)? {
+                    let kept = format!("{OLD_DATABASE}{suffix}");
+                    files::rename(&root.path(&file), &root.path(&kept))?;
                 }
             }
         }

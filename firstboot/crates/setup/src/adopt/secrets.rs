@@ -2,14 +2,14 @@
 
 use cias_cluster::enrol::site_copy::{GivenSiteFiles, holds_join_key};
 use cias_host::system::Sysroot;
-use cias_host::text::write_line;
+use cias_host::text;
 
 /// What will happen to the join key, as shown below the plan.
 pub(crate) fn describe_plan(given: &GivenSiteFiles, keep_file: bool) -> String {
-    let mut text = String::new();
+    let mut sentences = Vec::new();
     for path in &given.local {
         let shown = path.display();
-        let sentence = if keep_file {
+        sentences.push(if keep_file {
             format!(
                 "{shown} keeps the site's join key and other secrets, as --keep-file says: remove it from this node yourself"
             )
@@ -17,24 +17,21 @@ pub(crate) fn describe_plan(given: &GivenSiteFiles, keep_file: bool) -> String {
             format!(
                 "remove the join key from {shown} once this node has joined (--keep-file leaves it)"
             )
-        };
-        push_item(&mut text, &sentence);
+        });
     }
     for path in &given.external {
         let shown = path.display();
-        push_item(
-            &mut text,
-            &format!(
-                "{shown} is on another file system and keeps the site's join key: take it away from this node"
-            ),
-        );
+        sentences.push(format!(
+            "{shown} is on another file system and keeps the site's join key: take it away from this node"
+        ));
     }
 
-    if text.is_empty() {
-        text
-    } else {
-        format!("site file\n{text}")
+    if sentences.is_empty() {
+        return String::new();
     }
+    let item = |sentence| text::line(&format!("    - {sentence}")) + "\n";
+    let items: String = sentences.iter().map(item).collect();
+    format!("site file\n{items}")
 }
 
 /// One sentence for each given file, saying which secrets it still holds after the setup.
@@ -60,9 +57,4 @@ pub(crate) fn remaining_secrets(root: &Sysroot, given: &GivenSiteFiles) -> Vec<S
         }
     })
     .collect()
-}
-
-fn push_item(text: &mut String, sentence: &str) {
-    // Writing to a string cannot fail.
-    let _ = write_line(text, format_args!("    - {sentence}"));
 }

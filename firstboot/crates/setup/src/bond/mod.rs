@@ -12,10 +12,9 @@ use cias_host::runner::Command;
 use cias_host::system::{Sysroot, System};
 use cias_platform::network;
 
-use crate::identity::interfaces::{bond_nics, has_use_for, with_bond_member};
-
-/// Holds the changes from the web interface until they are applied.
-const PENDING_INTERFACES_FILE: &str = "/etc/network/interfaces.new";
+use crate::identity::interfaces::{
+    PENDING_INTERFACES_FILE, bond_nics, has_use_for, with_bond_member,
+};
 
 /// The NICs that the bond gets at the next boot.
 pub fn configured_nics(root: &Sysroot) -> Result<Vec<String>> {

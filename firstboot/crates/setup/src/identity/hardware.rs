@@ -214,10 +214,11 @@ pub(crate) fn switch_to_new_nics(
     journal: &mut Journal,
     ids: ServerIds,
 ) -> Result<()> {
+    let root = &system.root;
     let all_new = compare_hardware(journal.state(), &ids) == HardwareMatch::AllNicsReplaced;
     nic_names::repair_leftover_names(system, &site.network.ports);
     let plan = node::plan_identity(site, system)?;
-    let facts = ServerFacts::gather_with_rules(&system.root, system.runner, &site.network.ports);
+    let facts = ServerFacts::gather_with_rules(root, system.runner, &site.network.ports);
 
     let state = journal.state();
     let fresh = plan.content(INTERFACES_FILE).unwrap_or_default();
@@ -231,19 +232,15 @@ pub(crate) fn switch_to_new_nics(
 
     let unused = facts.nics.iter().filter(|nic| nic.unused_reason.is_some());
     let unused: Vec<&str> = unused.map(|nic| nic.name.as_str()).collect();
-    let present = files::read_editable(&system.root.path(INTERFACES_FILE))?;
+    let present = files::read_editable(&root.path(INTERFACES_FILE))?;
     let text = present.map_or(fresh.to_owned(), |present| {
         interfaces::replace_bond_nics(&present, fresh, &unused, all_new)
     });
-    NicRecord::refresh(&system.root, site, &facts, false)?;
-    for (path, names) in nic_names::name_files(network::of(&system.root), &facts.nics)? {
-        replace_with_backup(&system.root, &path, names.as_bytes())?;
+    NicRecord::refresh(root, site, &facts, false)?;
+    for (path, names) in nic_names::name_files(network::of(root), &facts.nics)? {
+        replace_with_backup(root, &path, names.as_bytes())?;
     }
-    replace_with_backup(
-        &system.root,
-        INTERFACES_FILE,
-        &files::encode_lossless(&text),
-    )?;
+    replace_with_backup(root, INTERFACES_FILE, &files::encode_lossless(&text))?;
 
     // Last, so that all of this is repeated after a power cut.
     journal.update(|state| {

@@ -4,6 +4,9 @@ use std::collections::BTreeMap;
 
 pub(crate) use cias_host::interfaces::INTERFACES_FILE;
 
+/// Holds the changes from the web interface until they are applied.
+pub(crate) const PENDING_INTERFACES_FILE: &str = "/etc/network/interfaces.new";
+
 /// The keywords of the line that lists a bond's NICs.
 const BOND_MEMBER_KEYWORDS: [&str; 3] = ["slaves", "bond-slaves", "bond_slaves"];
 

@@ -108,9 +108,7 @@ impl IdentityPlan {
         for (path, content) in &self.files {
             steps.push(Box::new(WriteFileStep::new(path, content.clone())));
         }
-        steps.push(Box::new(RemoveStrayFileStep::new(
-            "/etc/network/interfaces.new",
-        )));
+        steps.push(Box::new(RemoveStrayFileStep));
         if let Some(identity) = &self.identity {
             steps.push(Box::new(SetHostNameStep(identity.name.clone())));
             steps.push(Box::new(ReleaseServicesStep));

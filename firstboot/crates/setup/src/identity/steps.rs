@@ -11,7 +11,7 @@ use cias_platform::network::UDEV_RULES_FILE;
 use cias_state::owned_file;
 use cias_state::step::{Step, StepFinding};
 
-use super::interfaces::INTERFACES_FILE;
+use super::interfaces::{INTERFACES_FILE, PENDING_INTERFACES_FILE};
 
 /// Writes one file that everybody may read.
 pub(super) struct WriteFileStep {
@@ -113,28 +113,17 @@ pub(super) fn replace_with_backup(root: &Sysroot, path: &str, content: &[u8]) ->
 
 /// Renames a file that would undo the plan: network changes that an administrator made in the web
 /// interface and that would take effect at the next boot.
-pub(super) struct RemoveStrayFileStep {
-    name: String,
-    path: &'static str,
-}
-
-impl RemoveStrayFileStep {
-    pub(super) fn new(path: &'static str) -> Self {
-        Self {
-            name: format!("remove a stray {path}"),
-            path,
-        }
-    }
-}
+pub(super) struct RemoveStrayFileStep;
 
 impl Step for RemoveStrayFileStep {
-    fn name(&self) -> &str {
-        &self.name
+    fn name(&self) -> &'static str {
+        "remove a stray /etc/network/interfaces.new"
     }
 
     fn check(&self, system: &System) -> Result<StepFinding> {
-        let exists = system.root.exists(self.path);
-        let sentence = format!("rename {0} to {0}.before", self.path);
+        let exists = system.root.exists(PENDING_INTERFACES_FILE);
+        let sentence =
+            format!("rename {PENDING_INTERFACES_FILE} to {PENDING_INTERFACES_FILE}.before");
         Ok(if exists {
             StepFinding::todo(sentence)
         } else {
@@ -143,7 +132,7 @@ impl Step for RemoveStrayFileStep {
     }
 
     fn apply(&self, system: &System) -> Result<Vec<String>> {
-        owned_file::set_aside(&system.root, self.path)?;
+        owned_file::set_aside(&system.root, PENDING_INTERFACES_FILE)?;
         Ok(Vec::new())
     }
 }

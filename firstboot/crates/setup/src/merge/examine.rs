@@ -14,24 +14,31 @@ use cias_host::mounts;
 use cias_host::system::Sysroot;
 use cias_master::management_files::guests::GUEST_LIST_HEADER;
 use cias_master::management_files::network::NETWORK_CONF_HEADER;
+use cias_platform::access::AccessConfig;
 use cias_platform::ceph::CEPH_CONF;
 use cias_platform::cluster::conf;
 use cias_platform::guests::list::GuestList;
 use cias_platform::guests::volume::LOCAL_STORAGE_PATH;
 use cias_platform::guests::{GuestKind, local};
-use cias_platform::pmxcfs;
+use cias_platform::network::pve_firewall_rules;
+use cias_platform::pmxcfs::{self, STORAGE_CFG};
+use cias_platform::storage::{self, parse_storage_cfg};
 use cias_site::gateway::ARCHIVE_ON_NODE;
+use cias_site::{Site, installed};
 use cias_state::journal;
+use cias_storage::definitions::config::{LOCAL_BACKUP_STORAGE, wanted_storages};
 use cias_storage::disks;
 use cias_storage::moosefs::{MFS_DATA_DIR, chunk_file, metadata, write_probe};
 use cias_storage::recovery::chunks;
 use cias_storage::recovery::hold::RECOVERING_MARKER;
 
-use super::own_settings::ensure_no_own_settings;
 use crate::adopt::rename::SETUP_STAGE;
 
 /// With this file an administrator lets the founder set its guests and data aside.
 const GIVE_WAY_MARKER: &str = "/run/cias/give-way";
+
+/// The storages that Proxmox's installer defines.
+const STOCK_STORAGES: [&str; 4] = ["local", "local-btrfs", "local-lvm", "local-zfs"];
 
 #[derive(Debug, PartialEq, Eq)]
 pub enum LoneVerdict {
@@ -138,6 +145,38 @@ fn ensure_no_guests_or_data(root: &Sysroot, disks: &[String]) -> Result<()> {
         }
     }
     Ok(())
+}
+
+/// Finds what an administrator has added to `/etc/pve`. A merge would set that aside, while the other
+/// cluster has all that the site file names.
+fn ensure_no_own_settings(root: &Sysroot) -> Result<()> {
+    let site = installed::load(root)?;
+
+    for user in AccessConfig::read(root)?.users {
+        let is_declared = site.api_user.iter().any(|entry| entry.name == user);
+        if user != "root@pam" && !is_declared {
+            bail!("it has the user {user}");
+        }
+    }
+
+    let storages = parse_storage_cfg(&pmxcfs::read_or_empty(root, STORAGE_CFG)?);
+    if let Some(id) = storages.keys().find(|id| !comes_with_site(root, &site, id)) {
+        bail!("it has the storage {id}");
+    }
+
+    ensure!(
+        !pve_firewall_rules::has_administrators_lines(root)?,
+        "it has firewall settings of its own"
+    );
+    Ok(())
+}
+
+fn comes_with_site(root: &Sysroot, site: &Site, storage_id: &str) -> bool {
+    let ours = wanted_storages(storage::of(root), site, true);
+    STOCK_STORAGES.contains(&storage_id)
+        || storage_id == LOCAL_BACKUP_STORAGE
+        || ours.iter().any(|storage| storage.id == storage_id)
+        || site.storage.iter().any(|entry| entry.name == storage_id)
 }
 
 fn is_management_chunk(path: &Path) -> bool {

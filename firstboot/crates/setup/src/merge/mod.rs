@@ -5,7 +5,6 @@
 //! interrupts begins again.
 
 pub mod examine;
-mod own_settings;
 
 use anyhow::{Result, ensure};
 use cias_cluster::database;

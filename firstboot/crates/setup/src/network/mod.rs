@@ -11,7 +11,6 @@ mod firewall_tests;
 mod guest_filter;
 #[cfg(test)]
 mod guest_filter_tests;
-pub(crate) mod mtu;
 mod resolver;
 mod sshd;
 
@@ -25,7 +24,8 @@ use cias_host::outcome::ErrorClass;
 use cias_host::system::{Sysroot, System};
 use cias_host::{files, logging};
 use cias_master::transitions;
-use cias_site::{Site, installed};
+use cias_site::Site;
+use cias_state::periodic::TaskNode;
 use cias_state::runtime;
 use cias_state::runtime::GUEST_FILTER_FAILURE;
 use cias_state::step::{Step, StepFinding};
@@ -187,16 +187,14 @@ pub(crate) fn prepare_sshd(system: &System, site: &Site) {
 
 /// Applies the settings that are due, for the agent. The site file is loaded each time: the agent
 /// outlives a change of it until `cias run` has ended, and must not put the old settings back.
-pub(crate) fn apply_due_settings(root: &Sysroot) -> Result<()> {
-    let host = cias_platform::programs::quiet_runner();
+pub(crate) fn apply_due_settings(node: &TaskNode) -> Result<()> {
     let _muted = logging::mute();
-    let system = System::new(root.clone(), &host);
-    let step = NetworkSettingsStep::new(&installed::load(root)?);
+    let step = NetworkSettingsStep::new(&node.site()?);
 
-    if !step.due_settings(&system)?.is_empty() {
-        step.apply(&system)?;
+    if !step.due_settings(node.system)?.is_empty() {
+        step.apply(node.system)?;
     }
-    step.publish_filter_failure(root)?;
+    step.publish_filter_failure(node.root)?;
     let warnings = step.warnings();
     if !warnings.is_empty() {
         bail!("{}", warnings.join("; "));
@@ -206,29 +204,28 @@ pub(crate) fn apply_due_settings(root: &Sysroot) -> Result<()> {
 
 /// Updates the firewall if the nodes are no longer the `known` ones. After a failure the regular
 /// check tries again.
-pub(crate) fn admit_current_nodes(root: &Sysroot, known: &mut BTreeSet<Ipv4Addr>) -> Result<()> {
-    admitted_nodes::learn(root)?;
-    let current = admitted_nodes::addresses(root);
+pub(crate) fn admit_current_nodes(known: &mut BTreeSet<Ipv4Addr>, node: &TaskNode) -> Result<()> {
+    admitted_nodes::learn(node.root)?;
+    let current = admitted_nodes::addresses(node.root);
     if current == *known {
         return Ok(());
     }
     *known = current;
-    apply_due_settings(root)
+    apply_due_settings(node)
 }
 
 /// Updates the filter on guests' ports if its facts are no longer the `known` ones. After a failure
 /// the regular check tries again.
 pub(crate) fn follow_guest_ports(
-    root: &Sysroot,
     known: &mut Option<GuestFilterFacts>,
+    node: &TaskNode,
 ) -> Result<()> {
-    let host = cias_platform::programs::quiet_runner();
-    let current = GuestFilterFacts::read(&System::new(root.clone(), &host))?;
+    let current = GuestFilterFacts::read(node.system)?;
     if current == *known {
         return Ok(());
     }
     *known = current;
-    apply_due_settings(root)
+    apply_due_settings(node)
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@ pub(crate) mod repository;
 
 use anyhow::Result;
 use cias_cluster::address_conflict::AddressConflictStep;
+use cias_cluster::bond::describe_mtu_mismatch;
 use cias_cluster::create::CreateClusterStep;
 use cias_cluster::join::JoinClusterStep;
 use cias_guests::gateway;
@@ -32,7 +33,6 @@ use self::ntp::TimeServersStep;
 use self::package_mismatch::ComparePackages;
 use self::repository::RepositoryStep;
 use crate::network::NetworkSettingsStep;
-use crate::network::mtu::MtuCheckStep;
 use crate::rejoin::RestoreSettingsStep;
 use crate::site_file::{self, DeferredDataDisks, TakeSiteFile};
 
@@ -87,8 +87,8 @@ fn ordered_steps(
 
     // Before MooseFS starts, so that its ports are never open to strangers.
     steps.push(Box::new(NetworkSettingsStep::new(site)));
-    if let Some(mtu) = MtuCheckStep::new(site) {
-        steps.push(Box::new(mtu));
+    if let Some(wanted) = site.network.mtu {
+        steps.push(Box::new(MtuCheckStep { wanted }));
     }
     // Before the cluster, whose keys and certificates carry the time at which they were made.
     if let Some(time_servers) = TimeServersStep::new(site) {
@@ -112,13 +112,10 @@ fn ordered_steps(
     // Starts guests on the node's own disks as soon as there is quorum, even if a later step fails.
     steps.push(Box::new(StartLocalGuests::new(site)));
 
-    // A removed server never creates a cluster.
     if role == NodeRole::Node {
+        // A removed server never creates a cluster.
         steps.push(Box::new(RestoreSettingsStep::new(identity)));
-    }
-
-    // The founder's packages are the cluster's by definition.
-    if role == NodeRole::Node {
+        // The founder's packages are the cluster's by definition.
         steps.push(Box::new(ComparePackages::new(identity)));
     }
     steps.push(Box::new(ConfigureKeepalived::new(site, identity)));
@@ -130,8 +127,8 @@ fn ordered_steps(
         steps.extend(gateway::steps(site));
     }
 
-    if let Some(repository) = RepositoryStep::new(site) {
-        steps.push(Box::new(repository));
+    if let Some(channel) = site.proxmox.repository.clone() {
+        steps.push(Box::new(RepositoryStep { channel }));
     }
     steps.push(Box::new(KeepGatewayArchive::new(site)));
     steps.push(Box::new(MaintainInventory::new(site, master_role)));
@@ -170,6 +167,29 @@ impl Step for HardwareCheckStep {
         Ok(StepFinding {
             todo: Vec::new(),
             warnings,
+        })
+    }
+
+    fn apply(&self, _system: &System) -> Result<Vec<String>> {
+        Ok(Vec::new())
+    }
+}
+
+/// Warns if the bond does not have the site's MTU. The node works all the same, because TCP agrees
+/// on the smaller size and the cluster's other frames are never longer than 1500 bytes.
+struct MtuCheckStep {
+    wanted: u16,
+}
+
+impl Step for MtuCheckStep {
+    fn name(&self) -> &'static str {
+        "check the MTU"
+    }
+
+    fn check(&self, system: &System) -> Result<StepFinding> {
+        Ok(StepFinding {
+            todo: Vec::new(),
+            warnings: Vec::from_iter(describe_mtu_mismatch(&system.root, self.wanted)),
         })
     }
 

@@ -82,15 +82,8 @@ impl<'a> StoragePlanner<'a> {
             (_, Some(old)) if *old == self.new => return Ok(Vec::new()),
             (None, _) => self.add(),
             (Some(found), None) => {
-                self.require_same(
-                    found,
-                    &self
-                        .new
-                        .options
-                        .keys()
-                        .map(String::as_str)
-                        .collect::<Vec<_>>(),
-                )?;
+                let options: Vec<&str> = self.new.options.keys().map(String::as_str).collect();
+                self.require_same(found, &options)?;
                 Vec::new()
             }
             (Some(found), Some(old)) => {
