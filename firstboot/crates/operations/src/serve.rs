@@ -121,7 +121,7 @@ fn handle_request(local_node: &LocalNode, request: AnyRequest) -> Result<Value> 
         IsInSiteMaintenance => cias_guests::takeover::site_maintenance::read(local_node.root),
         SetSiteMaintenance(is_on) => site_maintenance::set_on_this_node(local_node, is_on),
         GetHoldings => Ok(rebuild::participant::holdings(local_node)),
-        PlanRecovery(files) => Ok(rebuild::participant::plan_recovery(local_node, &files)),
+        PlanRecovery(files) => Ok(rebuild::guests::plan_recovery(local_node, &files)),
         DissolveCluster(founder) => rebuild::participant::dissolve(local_node, &founder),
         JoinRebuiltCluster(founder) => rebuild::participant::join(local_node, &founder),
         ResumeAfterRebuild => rebuild::participant::resume(local_node, None),

@@ -36,7 +36,7 @@ const MAX_PARALLEL_REQUESTS: usize = 32;
 /// Makes this node the coordinator of `operation`, until the lock is dropped. A node that does not
 /// answer is passed over, because a broken node must not prevent its own repair.
 pub(crate) fn lock(local_node: &LocalNode, operation: &str) -> Result<Flock<File>> {
-    let lock = lock_this_node(local_node, operation)?;
+    let lock = name_holder(try_lock(local_node)?, operation);
     // The others no longer accept the key of a node that has left.
     if local_node.root.try_exists(LEFT_MARKER)? {
         return Ok(lock);
@@ -51,7 +51,7 @@ pub(crate) fn lock(local_node: &LocalNode, operation: &str) -> Result<Flock<File
 
 /// The same for `cias update`, for which each reachable node must answer.
 pub(crate) fn lock_for_update(local_node: &LocalNode) -> Result<Flock<File>> {
-    let lock = lock_this_node(local_node, UPDATE)?;
+    let lock = name_holder(try_lock(local_node)?, UPDATE);
     local_node.refresh_peers()?;
     match ask_others(local_node)?.pop() {
         Some(unanswered) => Err(unanswered),
@@ -79,10 +79,6 @@ fn try_lock(local_node: &LocalNode) -> Result<Flock<File>> {
     let lock = lock_file(local_node, COORDINATOR_LOCK)?;
     lock_file(local_node, STEP_LOCK)?;
     Ok(lock)
-}
-
-fn lock_this_node(local_node: &LocalNode, operation: &str) -> Result<Flock<File>> {
-    Ok(name_holder(try_lock(local_node)?, operation))
 }
 
 fn lock_file(local_node: &LocalNode, file: &str) -> Result<Flock<File>> {

@@ -22,10 +22,12 @@ use cias_notify::Event;
 use cias_notify::event::EventKind;
 use cias_platform::cluster::liveness;
 use cias_platform::cluster::members::Members;
+use cias_site::installed::SITE_FILE;
 use cias_site::{NodeIdentity, Site};
-use cias_state::pause;
-use cias_state::role::is_voting;
+use cias_state::role::{MasterRole, is_voting};
 use cias_state::shared_storage::SharedStorage;
+use cias_state::{journal, pause};
+use cias_storage::moosefs::chunks::MetadataClient;
 use nix::fcntl::Flock;
 use nix::unistd::Pid;
 use serde_json::Value;
@@ -113,8 +115,22 @@ impl LocalNode<'_> {
         remote::call(self.system, peer, "obey", &request, request.timeout())
     }
 
+    /// The site file as it is now, with its comments.
+    pub(crate) fn read_site_text(&self) -> Result<String> {
+        Ok(cias_site::load_on_node(&self.root.path(SITE_FILE))?.text)
+    }
+
     pub(crate) fn storage(&self) -> SharedStorage {
         SharedStorage::of(self.root, &self.site)
+    }
+
+    pub(crate) fn metadata_server(&self) -> Result<MetadataClient> {
+        MetadataClient::at_vip(self.root, &self.site)
+    }
+
+    pub(crate) fn is_master(&self) -> Result<bool> {
+        let role = journal::read(self.root)?.and_then(|state| state.role);
+        Ok(MasterRole::of(self.root, role).is_master())
     }
 
     pub(crate) fn gateway_vm(&self) -> Result<Option<u32>> {
@@ -153,6 +169,15 @@ impl LocalNode<'_> {
                 timeout.as_secs()
             ))
         })
+    }
+
+    /// Like [`Self::wait_for`], for a condition that may take as long as the cluster needs to settle.
+    pub(crate) fn wait_until(&self, what: &str, is_done: impl Fn() -> bool) -> Result<()> {
+        self.wait_for(what, SETTLE_TIMEOUT, || is_done().then_some(()))
+    }
+
+    pub(crate) fn wait_for_quorum(&self) -> Result<()> {
+        self.wait_until("a quorum", || self.proven_quorum().is_some())
     }
 
     /// Repeats `attempt` until it succeeds, and logs each new reason why it does not.
@@ -322,23 +347,14 @@ impl LocalNode<'_> {
         remedy: &str,
         lines: &[String],
     ) -> Event {
-        Event::report(
-            kind,
-            &self.site,
-            &cias_notify::local_node(self.root),
-            subject,
-            remedy,
-            lines,
-        )
+        let here = cias_notify::local_node(self.root);
+        Event::report(kind, &self.site, &here, subject, remedy, lines)
     }
 
     /// Notifies the administrator.
     pub(crate) fn notify(&self, kind: EventKind, subject: &str, remedy: &str, lines: &[String]) {
-        cias_notify::send_event(
-            self.system,
-            &self.site,
-            self.event(kind, subject, remedy, lines),
-        );
+        let event = self.event(kind, subject, remedy, lines);
+        cias_notify::send_event(self.system, &self.site, event);
     }
 }
 

@@ -20,14 +20,14 @@ use cias_platform::cluster::{self, conf, conf_recovery, durability, node_files, 
 use cias_platform::guests::GuestKind;
 use cias_platform::pmxcfs;
 use cias_platform::pmxcfs::cias::{PENDING_REMOVALS, REMOVED_NODES_DIR};
+use cias_site::NodeIdentity;
 use cias_state::catalog;
-use cias_storage::moosefs::chunks::MetadataClient;
 use cias_storage::moosefs::key_rounds;
 use nix::fcntl::Flock;
 use serde::{Deserialize, Serialize};
 
 use crate::common::disarm;
-use crate::common::local_node::{LocalNode, SETTLE_TIMEOUT, refused};
+use crate::common::local_node::{LocalNode, refused};
 use crate::common::report::OperationReport;
 use crate::common::request::{self, RemovalNotice};
 
@@ -55,14 +55,9 @@ pub(super) fn lock_removals(local_node: &LocalNode) -> Result<Flock<File>> {
 /// The ledger's entry with this name or address, even a retired one.
 pub(super) fn ledger_entry(local_node: &LocalNode, name_or_address: &str) -> Result<LedgerEntry> {
     let ledger = ledger_store::read(local_node.root)?;
-    let found = ledger.entries().find(|entry| {
-        peers::matches_node(
-            name_or_address,
-            &entry.identity.name,
-            entry.identity.address,
-        )
-    });
-    if let Some(entry) = found {
+    let is_named =
+        |node: &NodeIdentity| peers::matches_node(name_or_address, &node.name, node.address);
+    if let Some(entry) = ledger.entries().find(|entry| is_named(&entry.identity)) {
         return Ok(entry.clone());
     }
 
@@ -92,14 +87,11 @@ pub(super) fn is_configured(root: &Sysroot, name: &str) -> Result<bool> {
 }
 
 pub(super) fn wait_until_offline(local_node: &LocalNode, name: &str) -> Result<()> {
-    local_node.wait_for(
-        &format!("Proxmox VE to count {name} as offline"),
-        Duration::from_mins(1),
-        || {
-            let members = Members::read(local_node.root).ok()??;
-            (!members.is_online(name)).then_some(())
-        },
-    )
+    let what = format!("Proxmox VE to count {name} as offline");
+    local_node.wait_for(&what, Duration::from_mins(1), || {
+        let members = Members::read(local_node.root).ok()??;
+        (!members.is_online(name)).then_some(())
+    })
 }
 
 /// Forgets a node that has handed everything over. Any node but the Master forwards the request.
@@ -115,12 +107,8 @@ pub(crate) fn forget_departed_node(
     let _removal_lock = lock_removals(local_node)?;
     wait_until_offline(local_node, &notice.name)?;
     replace_departed_vote(local_node, &notice.name)?;
-    forget_node(
-        local_node,
-        &ledger_entry(local_node, &notice.name)?,
-        notice,
-        true,
-    )
+    let entry = ledger_entry(local_node, &notice.name)?;
+    forget_node(local_node, &entry, notice, true)
 }
 
 /// Lowers the quorum if the cluster has none without the node that has `departed`, where that node
@@ -196,7 +184,7 @@ pub(super) fn forget_node(
     let record_file = format!("{PENDING_REMOVALS}/{name}");
     let node_directory = pmxcfs::node_dir(name);
 
-    local_node.wait_for("a quorum", SETTLE_TIMEOUT, || local_node.proven_quorum())?;
+    local_node.wait_for_quorum()?;
     let join_keys = store::admitted_key(root, entry.machine)?.map(|key| NodeSshKeys {
         root: key,
         host: Vec::new(),
@@ -290,27 +278,19 @@ fn remove_from_conf(local_node: &LocalNode, name: &str) -> Result<()> {
     );
 
     votes::keep_lowered_quorum(system, &local_node.site.site.cluster_name, &before)?;
-    local_node.wait_for("a quorum", SETTLE_TIMEOUT, || local_node.proven_quorum())?;
-    Ok(())
+    local_node.wait_for_quorum()
 }
 
 /// Arms the HA manager on the nodes that `departed` has disarmed, even if it died before it had left.
 fn arm_after_departure(local_node: &LocalNode, departed: &str) -> Result<Vec<String>> {
     let mut nodes = peers::all(local_node.root)?;
     nodes.retain(|peer| peer.name != departed && local_node.is_reachable(&peer.name));
-    Ok(disarm::arm_nodes(
-        local_node,
-        &nodes,
-        &disarm::operation_name("cias leave", departed),
-    ))
+    let operation = disarm::operation_name("cias leave", departed);
+    Ok(disarm::arm_nodes(local_node, &nodes, &operation))
 }
 
 fn notify_of_removal(local_node: &LocalNode, record: &RemovalRecord, done: &mut OperationReport) {
-    let RemovalNotice {
-        name,
-        extra_recipient,
-        ..
-    } = &record.notice;
+    let name = &record.notice.name;
     let (kind, verb) = if record.has_left {
         (event::EventKind::Left, "has left")
     } else {
@@ -320,7 +300,7 @@ fn notify_of_removal(local_node: &LocalNode, record: &RemovalRecord, done: &mut 
     let event = local_node.event(kind, &format!("{name} {verb}"), remedy, &done.lines());
     cias_notify::send_event(local_node.system, &local_node.site, event.clone());
 
-    if let Some(address) = extra_recipient
+    if let Some(address) = &record.notice.extra_recipient
         && address != mail::recipient(&local_node.site)
     {
         let failure =
@@ -354,7 +334,8 @@ fn clean_up_after(
 
     // Keep the configurations of the guests that could not be moved.
     let kept = format!("{REMOVED_NODES_DIR}/{name}");
-    for kind in GuestKind::ALL.map(GuestKind::dir_name) {
+    let directories = GuestKind::ALL.map(GuestKind::dir_name);
+    for kind in directories {
         for file in root.try_list_dir(&format!("{node_directory}/{kind}"))? {
             // The prefix keeps pmxcfs from taking the file for a guest, as it does any
             // `NUMBER.conf`.
@@ -364,16 +345,13 @@ fn clean_up_after(
             )?;
         }
     }
-    follow_ups.extend(
-        root.try_list_dir(&kept)?
-            .iter()
-            .filter(|file| {
-                GuestKind::ALL
-                    .iter()
-                    .any(|kind| file.starts_with(kind.dir_name()))
-            })
-            .map(|file| format!("{kept}/{file} is of a guest whose disks are on {name}")),
-    );
+    for file in root.try_list_dir(&kept)? {
+        if directories.iter().any(|kind| file.starts_with(kind)) {
+            follow_ups.push(format!(
+                "{kept}/{file} is of a guest whose disks are on {name}"
+            ));
+        }
+    }
 
     cias_health::alerts::hand_alerts_to_master(root, name)?;
     for entry in catalog::cluster_entries_of(name) {
@@ -413,7 +391,7 @@ pub(crate) fn forget_returned_storage(local_node: &LocalNode) -> Result<()> {
         return Ok(());
     }
 
-    let server = MetadataClient::at_vip(local_node.root, &local_node.site)?;
+    let server = local_node.metadata_server()?;
     for chunkserver in server.usage()? {
         let address = chunkserver.address;
         if !chunkserver.is_connected && ledger.is_retired(address) {
@@ -429,7 +407,7 @@ pub(crate) fn forget_returned_storage(local_node: &LocalNode) -> Result<()> {
 fn forget_storage(local_node: &LocalNode, entry: &LedgerEntry) -> Result<Vec<String>> {
     let name = &entry.identity.name;
     let mut follow_ups = Vec::new();
-    let server = MetadataClient::at_vip(local_node.root, &local_node.site)?;
+    let server = local_node.metadata_server()?;
     let address = entry.identity.address;
     let forgotten = local_node.wait_for("MooseFS", Duration::from_secs(30), || {
         server.remove_chunkserver(address).ok()?;

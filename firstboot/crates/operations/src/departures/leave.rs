@@ -58,7 +58,7 @@ pub fn run(
         if confirmation != Confirmation::DryRun {
             evacuation::finish_earlier_moves(local_node)?;
         }
-        let evacuation = Evacuation::plan(local_node, true, shown)?;
+        let evacuation = Evacuation::plan_departure(local_node, shown)?;
         let mut storage_plan = storage.plan(local_node)?;
         storage_plan.follow_ups.extend(end_of_failover(local_node)?);
         let mut plan = evacuation.plan.clone();
@@ -98,7 +98,7 @@ pub(crate) fn plan_for_guests(local_node: &LocalNode) -> Result<Plan> {
         return Ok(Plan::default());
     }
     require_others_can_carry_on(local_node)?;
-    Ok(Evacuation::plan(local_node, true, None)?.guests)
+    Ok(Evacuation::plan_departure(local_node, None)?.guests)
 }
 
 /// Says so if the cluster has the votes for failover now, and lacks them with one node less.
@@ -181,7 +181,8 @@ fn hand_everything_over(
     // The drain may take hours, in which guests or the Master's role may have come here. No plan
     // has shown those guests, so they stop the command.
     require_no_copies_set_aside(local_node)?;
-    done.append(Evacuation::plan(local_node, true, Some(&Plan::default()))?.execute(local_node)?);
+    let rest = Evacuation::plan_departure(local_node, Some(&Plan::default()))?;
+    done.append(rest.execute(local_node)?);
 
     root_keys::back_up(local_node.root)?;
     storage.confirm(local_node)?;
@@ -201,10 +202,8 @@ fn leave_cluster(local_node: &LocalNode, notice: &RemovalNotice) -> Result<Opera
 
     stack::withdraw_with_dependents(system)?;
 
-    let others: Vec<ClusterPeer> = peers::all(root)?
-        .into_iter()
-        .filter(|peer| peer.name != notice.name)
-        .collect();
+    let mut others = peers::all(root)?;
+    others.retain(|peer| peer.name != notice.name);
     let mut done = notice.report.clone();
     if members::is_cluster_configured(root) {
         done = ask_to_be_forgotten(local_node, &others, notice)?;
@@ -238,11 +237,8 @@ fn disarm_nodes_that_lose_quorum(local_node: &LocalNode) -> Result<()> {
 
     let mut nodes = peers::all(root)?;
     nodes.retain(|peer| peer.name == *me || (do_others_lose_quorum && stays(&peer.name)));
-    disarm::disarm_nodes(
-        local_node,
-        &nodes,
-        &disarm::operation_name("cias leave", me),
-    )
+    let operation = disarm::operation_name("cias leave", me);
+    disarm::disarm_nodes(local_node, &nodes, &operation)
 }
 
 /// Has the Master forget this node, by way of the first of the `others` that answers.

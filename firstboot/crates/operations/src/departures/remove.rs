@@ -19,9 +19,7 @@ use cias_storage::ceph::removal::NodeRemoval;
 
 use super::forget::{self, ledger_entry, wait_until_offline};
 use super::stranded;
-use crate::common::local_node::{
-    Confirmation, LocalNode, OPERATIONS_LOG, SETTLE_TIMEOUT, confirm, refused,
-};
+use crate::common::local_node::{Confirmation, LocalNode, OPERATIONS_LOG, confirm, refused};
 use crate::common::report::OperationReport;
 use crate::common::request::{self, LeaveOptions, RemovalNotice, ShownRemoval};
 use crate::storage::user_storage;
@@ -229,9 +227,8 @@ fn declare_dead(local_node: &LocalNode, name: &str, shown: &Plan) -> Result<()> 
     wait_until_offline(local_node, name)?;
 
     dead::declare_dead(&local_node.site, local_node.identity.address, name, shown)?;
-    local_node.wait_for("the failover manager", SETTLE_TIMEOUT, || {
-        (FailoverReport::read_last(root).lost_nodes.get(name) == Some(&FencingCertainty::Declared))
-            .then_some(())
+    local_node.wait_until("the failover manager", || {
+        FailoverReport::read_last(root).lost_nodes.get(name) == Some(&FencingCertainty::Declared)
     })
 }
 

@@ -89,10 +89,8 @@ fn sync_local_disks(local_node: &LocalNode, id: u32) -> Result<()> {
             kind,
             should_start: false,
         };
-        local_node.request(
-            &peers::find(root, &node)?,
-            request::SyncArrivedGuest(arrival),
-        )?;
+        let host = peers::find(root, &node)?;
+        local_node.request(&host, request::SyncArrivedGuest(arrival))?;
     }
     Ok(())
 }

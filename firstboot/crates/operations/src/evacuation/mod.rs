@@ -52,21 +52,13 @@ fn choose_successor(view: &ElectorView, inventory: &Inventory) -> Result<String>
 }
 
 impl Evacuation {
-    /// Finds a node for each running guest. Stopped guests move only with `include_stopped`. Refuses
-    /// if any of them cannot move, or not as a plan has `shown`.
-    pub(crate) fn plan(
-        local_node: &LocalNode,
-        include_stopped: bool,
-        shown: Option<&Plan>,
-    ) -> Result<Self> {
-        Self::plan_with(
-            local_node,
-            include_stopped,
-            shown,
-            EvacuationOptions::default(),
-        )
+    /// The plan of a node that leaves for good, in which its stopped guests move too.
+    pub(crate) fn plan_departure(local_node: &LocalNode, shown: Option<&Plan>) -> Result<Self> {
+        Self::plan_with(local_node, true, shown, EvacuationOptions::default())
     }
 
+    /// Finds a node for each running guest. Stopped guests move only with `include_stopped`. Refuses
+    /// if any of them cannot move, or not as a plan has `shown`.
     pub(crate) fn plan_with(
         local_node: &LocalNode,
         include_stopped: bool,
@@ -108,12 +100,8 @@ impl Evacuation {
                 .into_iter()
                 .filter(|id| include_stopped || running.contains(id))
             {
-                let (guest, bytes) = inspect_guest(
-                    &local_node.move_executor()?,
-                    kind,
-                    id,
-                    running.contains(&id),
-                )?;
+                let executor = local_node.move_executor()?;
+                let (guest, bytes) = inspect_guest(&executor, kind, id, running.contains(&id))?;
                 inventory.guests.push(guest);
                 bytes_to_copy.insert(id, bytes);
             }
@@ -201,11 +189,8 @@ impl Evacuation {
             refresh_gateway_archives(local_node, id)?;
         }
 
-        let mut inventory = other_nodes(
-            local_node,
-            &local_node.wait_for_master()?,
-            Targets::Reachable,
-        )?;
+        let view = local_node.wait_for_master()?;
+        let mut inventory = other_nodes(local_node, &view, Targets::Reachable)?;
         if let Some(successor) = &self.successor {
             inventory.master.clone_from(successor);
         }
@@ -299,7 +284,7 @@ fn other_nodes(local_node: &LocalNode, view: &ElectorView, targets: Targets) -> 
     let root = local_node.root;
     let mut inventory = inventory::of_nodes(root, view, targets)?;
     inventory.nodes.remove(&local_node.identity.name);
-    if root.try_exists(&peers::maintenance_marker(&inventory.master))? {
+    if peers::is_in_maintenance(root, &inventory.master)? {
         inventory.nodes.remove(&inventory.master);
     }
     Ok(inventory)
@@ -443,20 +428,15 @@ pub(crate) fn describe_migration(
     wanted: &PlannedMigration,
 ) -> Result<String> {
     let (planned, bytes) = plan_migration(local_node, wanted)?;
-    Ok(describe(
-        &planned,
-        &format!("goes to {}", planned.to),
-        bytes,
-    ))
+    let route = format!("goes to {}", planned.to);
+    Ok(describe(&planned, &route, bytes))
 }
 
 /// Migrates one guest of this node.
 pub(crate) fn migrate_guest(local_node: &LocalNode, wanted: &PlannedMigration) -> Result<()> {
     moving::finish_interrupted(local_node, |planned| planned.id == wanted.id)?;
-    if local_node
-        .root
-        .try_exists(&wanted.kind.config_file(&wanted.to, wanted.id))?
-    {
+    let config_on_target = wanted.kind.config_file(&wanted.to, wanted.id);
+    if local_node.root.try_exists(&config_on_target)? {
         return Ok(());
     }
 

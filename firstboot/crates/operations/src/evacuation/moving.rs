@@ -32,7 +32,7 @@ pub(crate) fn advance(local_node: &LocalNode, id: u32) -> Result<()> {
 
 fn lock_with_quorum(local_node: &LocalNode, id: u32) -> Result<MoveLock> {
     let lock = MoveLock::wait_for(local_node.root, id)?;
-    local_node.wait_for("a quorum", SETTLE_TIMEOUT, || local_node.proven_quorum())?;
+    local_node.wait_for_quorum()?;
     Ok(lock)
 }
 
@@ -42,7 +42,7 @@ fn follow(local_node: &LocalNode, id: u32) -> Result<MoveRecord> {
     let mut stalled = None;
     loop {
         // The proof also waits until this node has seen what the last step has written.
-        local_node.wait_for("a quorum", SETTLE_TIMEOUT, || local_node.proven_quorum())?;
+        local_node.wait_for_quorum()?;
         let Some(record) = moves::find(root, id)?.filter(|record| record.is_commanded) else {
             let why = format!(
                 "the Master has taken over the move of guest {id}: `cias status` may show why"

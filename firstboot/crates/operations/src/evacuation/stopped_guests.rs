@@ -20,6 +20,7 @@ use cias_platform::cluster::{durability, liveness};
 use cias_platform::guests::config::{self, GuestConfig};
 use cias_platform::guests::settings::GuestSettings;
 use cias_platform::guests::{ha, local, power_tasks};
+use cias_platform::json_file::{JsonFile, Strict};
 use cias_platform::pmxcfs;
 use cias_state::update::UpdateRecord;
 use cias_state::{journal, pause};
@@ -48,23 +49,22 @@ struct Shutdown {
 }
 
 impl StoppedGuests {
-    fn file(node: &str) -> String {
-        format!("{}/cias-stopped-guests.json", pmxcfs::node_dir(node))
+    fn file(node: &str) -> JsonFile<Self, Strict> {
+        let directory = pmxcfs::node_dir(node);
+        JsonFile::shared_at(format!("{directory}/cias-stopped-guests.json"))
     }
 
     fn read(root: &Sysroot, node: &str) -> Result<Self> {
-        let record = root.try_read_json(&Self::file(node)).context(
+        Self::file(node).read_or_default(root).context(
             "it is unknown which guests were shut down for the maintenance; start them by hand, and remove the record",
-        )?;
-        Ok(record.unwrap_or_default())
+        )
     }
 
     fn write(&self, root: &Sysroot, node: &str) -> Result<()> {
-        let path = root.path(&Self::file(node));
         if self.guests.is_empty() {
-            files::remove(&path)?;
+            Self::file(node).remove(root)?;
         } else {
-            pmxcfs::write_shared(&path, serde_json::to_vec(self)?)?;
+            Self::file(node).write(root, self)?;
         }
         durability::sync_pmxcfs(root)
     }
@@ -122,10 +122,8 @@ fn fingerprints(root: &Sysroot, me: &str, guest: &GuestConfig) -> Result<BTreeSe
 
 /// The guests that wait for the end of the maintenance of `node`.
 pub(crate) fn of_node(root: &Sysroot, node: &str) -> Result<BTreeSet<u32>> {
-    Ok(StoppedGuests::read(root, node)?
-        .guests
-        .into_keys()
-        .collect())
+    let record = StoppedGuests::read(root, node)?;
+    Ok(record.guests.into_keys().collect())
 }
 
 fn lock(root: &Sysroot) -> Result<Flock<File>> {
@@ -250,7 +248,7 @@ fn has_task(root: &Sysroot, guest: &GuestConfig) -> bool {
 
 fn overdue(root: &Sysroot, me: &str) -> Result<BTreeSet<u32>> {
     let ids = of_node(root, me)?;
-    if !root.try_exists(&peers::maintenance_marker(me))? {
+    if !peers::is_in_maintenance(root, me)? {
         return Ok(ids);
     }
     if UpdateRecord::read(root)?.is_some_and(|update| update.has_abandoned(me)) {
@@ -352,7 +350,7 @@ mod tests {
         let tree = Tree::from_text("/etc/pve/ha/resources.cfg = vm: 102\n");
         let root = tree.root();
         let record = r#"{"guests": {"101": [], "102": []}}"#;
-        put(&root.path(&StoppedGuests::file("a")), record);
+        put(&root.path(StoppedGuests::file("a").path()), record);
         let due = || Vec::from_iter(overdue(&root, "a").unwrap());
         assert_eq!(due(), [101, 102]);
 

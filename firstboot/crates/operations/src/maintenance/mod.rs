@@ -100,10 +100,8 @@ pub fn begin(
     let name = peers::find(local_node.root, node.unwrap_or(&local_node.identity.name))?.name;
 
     let mut done = OperationReport::default();
-    let is_new = confirmation != Confirmation::DryRun
-        && !local_node
-            .root
-            .try_exists(&peers::maintenance_marker(&name))?;
+    let is_new =
+        confirmation != Confirmation::DryRun && !peers::is_in_maintenance(local_node.root, &name)?;
     if is_new {
         end_turn_of_update(local_node, &name);
     }
@@ -114,14 +112,10 @@ pub fn begin(
             Confirmation::DryRun => None,
             _ => Some(coordinator::lock(local_node, "`cias maintenance`")?),
         };
-        let options = EvacuationOptions {
-            consent: if stops_guests {
-                StopConsent::AnyGuest
-            } else {
-                StopConsent::NoGuest
-            },
-            ..EvacuationOptions::default()
-        };
+        let mut options = EvacuationOptions::default();
+        if stops_guests {
+            options.consent = StopConsent::AnyGuest;
+        }
         done = evacuate_this_node(local_node, is_forced, options, confirmation)?;
     } else {
         if confirmation != Confirmation::DryRun {
@@ -267,10 +261,8 @@ fn start_stopped_guests(
 ) -> Result<OperationReport> {
     let stopped = stopped_guests::of_node(local_node.root, name)?;
     if at_once && !stopped.is_empty() {
-        return local_node.request(
-            &peers::find(local_node.root, name)?,
-            request::StartStoppedGuests,
-        );
+        let node = peers::find(local_node.root, name)?;
+        return local_node.request(&node, request::StartStoppedGuests);
     }
     let line = |id| format!("guest {id} starts again once {name} is back in service");
     Ok(OperationReport::from_steps(stopped.iter().map(line)))
@@ -295,12 +287,8 @@ fn bring_all_back(
     let mut done = OperationReport::default();
     let mut returns = Vec::new();
     let mut bytes = BTreeMap::new();
-    let mut live_only = BTreeSet::new();
-    for migration in migrations.clone() {
-        let PlannedMigration { id, kind, to, .. } = migration;
-        if migration.is_live_only {
-            live_only.insert(id);
-        }
+
+    for PlannedMigration { id, kind, to, .. } in migrations.clone() {
         // A guest that has moved on since stays where it is.
         let config_file = kind.config_file(&to, id);
         let is_there = root.try_exists(&config_file)? && members.iter().any(|it| it.name == to);
@@ -332,11 +320,11 @@ fn bring_all_back(
 
     // A guest that fails to return must not keep the others away.
     let try_return = |planned: &GuestMove| {
-        let is_live_only = live_only.contains(&planned.id);
-        Ok((
-            planned.id,
-            bring_back(local_node, planned, is_live_only, is_dry_run),
-        ))
+        let is_live_only = migrations
+            .iter()
+            .any(|it| it.id == planned.id && it.is_live_only);
+        let result = bring_back(local_node, planned, is_live_only, is_dry_run);
+        Ok((planned.id, result))
     };
     let mut failed = BTreeSet::new();
     for (id, result) in parallel::migrate_all(local_node.system, &returns, &bytes, try_return)? {

@@ -41,24 +41,17 @@ pub fn begin(local_node: &LocalNode) -> Result<OperationReport> {
         reply?;
     }
 
-    outcome::join_errors(parallel::parallel_map(
-        &reachable,
-        MAX_PARALLEL_REQUESTS,
-        |peer| local_node.request(peer, request::SetSiteMaintenance(true)),
-    ))?;
+    outcome::join_errors(set_on_nodes(local_node, &reachable, true))?;
 
-    local_node.wait_for(
-        "all nodes to confirm the maintenance",
-        CONFIRMATION_TIMEOUT,
-        || {
-            let view = ElectorView::read_fresh(local_node.root)?;
-            let has_confirmed = |peer: &ClusterPeer| {
-                view.heartbeats()
-                    .any(|(status, heartbeat)| status.name == peer.name && heartbeat.is_suspended)
-            };
-            reachable.iter().all(has_confirmed).then_some(())
-        },
-    )?;
+    let what = "all nodes to confirm the maintenance";
+    local_node.wait_for(what, CONFIRMATION_TIMEOUT, || {
+        let view = ElectorView::read_fresh(local_node.root)?;
+        let has_confirmed = |peer: &ClusterPeer| {
+            view.heartbeats()
+                .any(|(status, heartbeat)| status.name == peer.name && heartbeat.is_suspended)
+        };
+        reachable.iter().all(has_confirmed).then_some(())
+    })?;
 
     // Otherwise each node with a guest of HA would be reset a minute after the switch goes off.
     disarm::disarm_nodes(local_node, &reachable, OPERATION)?;
@@ -85,9 +78,7 @@ pub fn begin(local_node: &LocalNode) -> Result<OperationReport> {
 pub fn end(local_node: &LocalNode) -> Result<OperationReport> {
     let _lock = local_node.lock_operations()?;
     let peers = peers::all(local_node.root)?;
-    let replies = parallel::parallel_map(&peers, MAX_PARALLEL_REQUESTS, |peer| {
-        local_node.request(peer, request::SetSiteMaintenance(false))
-    });
+    let replies = set_on_nodes(local_node, &peers, false);
 
     // A node of an earlier version refuses the request, and was never in such a maintenance.
     let errors = replies
@@ -104,6 +95,12 @@ pub fn end(local_node: &LocalNode) -> Result<OperationReport> {
     Ok(OperationReport::from_steps([
         "the site is not in maintenance",
     ]))
+}
+
+fn set_on_nodes(local_node: &LocalNode, nodes: &[ClusterPeer], is_on: bool) -> Vec<Result<()>> {
+    parallel::parallel_map(nodes, MAX_PARALLEL_REQUESTS, |peer| {
+        local_node.request(peer, request::SetSiteMaintenance(is_on))
+    })
 }
 
 pub(crate) fn set_on_this_node(local_node: &LocalNode, is_on: bool) -> Result<()> {

@@ -6,7 +6,7 @@ use cias_cluster::peers;
 use cias_guests::moves::executor;
 use cias_guests::restore::{archive, hibernation};
 use cias_guests::set_aside::{self, SetAsideCopy};
-use cias_guests::{Guest, GuestMove, GuestState, Intent, Inventory, Plan, TargetNode};
+use cias_guests::{Guest, GuestMove, GuestState, Intent, Inventory, Plan, Refusal, TargetNode};
 use cias_host::outcome::ErrorClass;
 use cias_platform::guests::config::{self, GuestConfig};
 use cias_platform::guests::ha;
@@ -42,10 +42,8 @@ pub fn run(
     let id = copy.id;
     let planned = plan_move(local_node, &copy, None)?;
     let holder = peers::find(local_node.root, &copy.node)?;
-    let mut plan = local_node.request(
-        &holder,
-        request::Revert(RevertStep::Check(copy.name.clone())),
-    )?;
+    let check = RevertStep::Check(copy.name.clone());
+    let mut plan = local_node.request(&holder, request::Revert(check))?;
     if config::find_guest(local_node.root, id)?.is_some() {
         let owner = &planned.from;
         plan.steps.insert(
@@ -106,11 +104,7 @@ fn plan_move(
     if let Some(planned) = plan.moves.pop() {
         return Ok(planned);
     }
-    let why: String = plan
-        .refusals
-        .iter()
-        .map(cias_guests::Refusal::why)
-        .collect();
+    let why: String = plan.refusals.iter().map(Refusal::why).collect();
     if inventory.guests[0].obstacles.is_empty() {
         return Err(ErrorClass::TryLater.error(format!("guest {}: {why}", copy.id)));
     }
@@ -155,13 +149,11 @@ fn present_guest(local_node: &LocalNode, copy: &SetAsideCopy) -> Result<Guest> {
     })
 }
 
+/// On the node that holds a copy: checks it, and says what would become of it.
 pub(crate) fn execute_step(local_node: &LocalNode, step: &RevertStep) -> Result<OperationReport> {
     local_node.refresh_peers()?;
     let RevertStep::Check(name) = step;
-    plan_revert(local_node, &set_aside::find(local_node.root, name)?)
-}
-
-fn plan_revert(local_node: &LocalNode, copy: &SetAsideCopy) -> Result<OperationReport> {
+    let copy = set_aside::find(local_node.root, name)?;
     copy.ensure_usable(local_node.system).map_err(refused)?;
     let renames = copy
         .files

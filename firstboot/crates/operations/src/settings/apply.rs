@@ -1,6 +1,7 @@
 //! `cias site apply`: gives all nodes a new site file, one by one.
 
 use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
 use std::path::Path;
 
 use anyhow::{Context, Result};
@@ -21,12 +22,13 @@ use cias_platform::Platform;
 use cias_platform::cluster::durability;
 use cias_setup::provision::{self, declared};
 use cias_site::changes::VRID_KEY;
-use cias_site::installed;
 use cias_site::vrid::virtual_router_id;
+use cias_site::{Site, installed};
 use cias_state::journal;
 use cias_state::role::MasterRole;
 use cias_storage::definitions;
-use cias_storage::moosefs::{noexec, open_mounts};
+use cias_storage::moosefs::chunks::MetadataClient;
+use cias_storage::moosefs::{detect, noexec, open_mounts};
 
 use crate::common::local_node::{Confirmation, LocalNode, confirm};
 use crate::common::report::OperationReport;
@@ -91,7 +93,7 @@ pub(crate) fn apply_text(
     let site = site_file::parse(local_node.root, &text)?;
     let closes_storage = changed_keys.contains("moosefs.closed") && site.moosefs.is_closed();
     if closes_storage {
-        super::outside_mounts::require_no_outside_mount(local_node.root, &site)?;
+        require_no_outside_mount(local_node.root, &site)?;
         plan.follow_ups.push(
             "the firewall closes at once, and mounts need a password once every node has mounted again: `cias doctor` names those that are left".to_owned(),
         );
@@ -173,6 +175,35 @@ fn require_all_nodes_for(changed_keys: &BTreeSet<String>, absent: &[ClusterPeer]
     )))
 }
 
+/// Refuses to close the storage for `site` under the mount of a machine that would lose it.
+fn require_no_outside_mount(root: &Sysroot, site: &Site) -> Result<()> {
+    if detect::installed_dialect(root)?.is_none() {
+        return Ok(());
+    }
+    let sessions = MetadataClient::at_vip(root, site)?.sessions();
+    let Some(sessions) = sessions.context("asking which machines have mounted the storage")? else {
+        log::warn!("this MooseFS is too old to be asked for its mounts: see its web view");
+        return Ok(());
+    };
+
+    let mut nodes: Vec<Ipv4Addr> = peers::all(root)?.iter().map(|peer| peer.address).collect();
+    nodes.extend([site.network.vip, Ipv4Addr::LOCALHOST]);
+    let is_client = |address| site.moosefs.clients.iter().any(|it| it.contains(address));
+    let outsiders: BTreeSet<String> = sessions
+        .iter()
+        .filter(|it| it.is_connected && !nodes.contains(&it.address) && !is_client(it.address))
+        .map(|it| it.address.to_string())
+        .collect();
+    if outsiders.is_empty() {
+        return Ok(());
+    }
+    Err(ErrorClass::Refused.error(format!(
+        "closing the storage would cut off the mount of {}: unmount it, name the machine in \
+         moosefs.clients, or keep the storage open with moosefs.closed = false",
+        Vec::from_iter(outsiders).join(", ")
+    )))
+}
+
 /// Has every node but the `updated` ones fetch the file, even one that has joined meanwhile. This
 /// comes last, so that a file with which a node has failed spreads no further.
 fn mark_missing_nodes(root: &Sysroot, updated: &[ClusterPeer]) -> Result<()> {
@@ -232,8 +263,7 @@ pub(crate) fn compare_site_file(local_node: &LocalNode, text: &str) -> Result<Si
 /// Makes `text`, which is the cluster's site file from now on, this node's.
 pub(crate) fn install_site_file(local_node: &LocalNode, text: &str) -> Result<()> {
     let root = local_node.root;
-    let role = journal::read(root)?.and_then(|state| state.role);
-    if MasterRole::of(root, role).is_master() {
+    if local_node.is_master()? {
         definitions::step::create_records(root, &local_node.site)?;
     }
 

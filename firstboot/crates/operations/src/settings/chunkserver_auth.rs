@@ -22,19 +22,16 @@ pub fn run(
     let advice = "its daemons already authenticate each other";
     detect::refuse_with_ceph(local_node.root, advice)?;
     let _lock = local_node.lock_operations()?;
-    match detect::installed_dialect(local_node.root)? {
-        Some(dialect) if dialect.can_authenticate => {}
-        Some(dialect) => {
-            return Err(refused(format!(
-                "found MooseFS {}, wanted 3.0 or 4: its chunkservers cannot authenticate",
-                dialect.version
-            )));
-        }
-        None => {
-            return Err(refused(
-                "this node has no MooseFS: run the command on one that has",
-            ));
-        }
+    let Some(dialect) = detect::installed_dialect(local_node.root)? else {
+        return Err(refused(
+            "this node has no MooseFS: run the command on one that has",
+        ));
+    };
+    if !dialect.can_authenticate {
+        return Err(refused(format!(
+            "found MooseFS {}, wanted 3.0 or 4: its chunkservers cannot authenticate",
+            dialect.version
+        )));
     }
 
     // Turning it off must work while a node is down or has an earlier release: it may be the one

@@ -3,6 +3,5 @@
 mod api_tokens;
 pub mod apply;
 pub mod chunkserver_auth;
-mod outside_mounts;
 pub mod rotate;
 pub(crate) mod ticket_key;

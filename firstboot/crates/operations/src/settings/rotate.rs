@@ -149,22 +149,20 @@ fn confirm_new_tokens(root: &Sysroot, report: &mut OperationReport) -> Result<()
 /// The keys of the secrets that are on old media, and that only the administrator can replace.
 fn unchanged_secrets(site: &Site) -> Vec<&'static str> {
     let secrets = &site.secrets;
-    let keys = [
-        ("site.root_password_hash", true),
-        (
-            "site.secrets.gateway_password_hash",
-            secrets.gateway_password_hash.is_some(),
-        ),
-        (
-            "site.secrets.relay_password",
-            secrets.relay_password.is_some(),
-        ),
-        ("site.secrets.storage", !secrets.storage.is_empty()),
-        ("notify.webhook", site.notify.webhook.is_some()),
-    ];
-    keys.into_iter()
-        .filter_map(|(key, is_set)| is_set.then_some(key))
-        .collect()
+    let mut keys = vec!["site.root_password_hash"];
+    if secrets.gateway_password_hash.is_some() {
+        keys.push("site.secrets.gateway_password_hash");
+    }
+    if secrets.relay_password.is_some() {
+        keys.push("site.secrets.relay_password");
+    }
+    if !secrets.storage.is_empty() {
+        keys.push("site.secrets.storage");
+    }
+    if site.notify.webhook.is_some() {
+        keys.push("notify.webhook");
+    }
+    keys
 }
 
 /// The secrets of an interrupted rotation, which some nodes may have already.
@@ -296,16 +294,14 @@ fn generate_secrets(local_node: &LocalNode) -> Result<NewSecrets> {
     let random = cias_host::random::bytes::<64>()?;
     let [key, password] =
         [&random[..32], &random[32..]].map(|bytes| hex::encode(Sha256::digest(bytes)));
+    // The disk key stays: data disks that are moved, or outlive an installation, must not look like
+    // another site's.
+    let disk_key = local_node.site.secrets.data_disk_key();
     let mut values = vec![
         ("key".to_owned(), key),
         ("vrrp_password".to_owned(), password[..8].to_owned()),
+        ("disk_key".to_owned(), disk_key.to_owned()),
     ];
-    // The disk key stays: data disks that are moved, or outlive an installation, must not look like
-    // another site's.
-    values.push((
-        "disk_key".to_owned(),
-        local_node.site.secrets.data_disk_key().to_owned(),
-    ));
 
     let scratch = local_node.root.path("/run/cias/rotation");
     files::remove_dir_all(&scratch)?;
@@ -315,18 +311,13 @@ fn generate_secrets(local_node: &LocalNode) -> Result<NewSecrets> {
         let options = [
             "-q", "-t", "ecdsa", "-b", "256", "-m", "PEM", "-N", "", "-C", name, "-f",
         ];
-        local_node.system.runner.run(
-            &Command::new("ssh-keygen")
-                .args(options)
-                .arg(file.display().to_string()),
-        )?;
+        let generate = Command::new("ssh-keygen")
+            .args(options)
+            .arg(file.display().to_string());
+        local_node.system.runner.run(&generate)?;
         values.push((name.to_owned(), std::fs::read_to_string(&file)?));
-        values.push((
-            format!("{name}_public"),
-            std::fs::read_to_string(file.with_extension("pub"))?
-                .trim()
-                .to_owned(),
-        ));
+        let public = std::fs::read_to_string(file.with_extension("pub"))?;
+        values.push((format!("{name}_public"), public.trim().to_owned()));
     }
     files::remove_dir_all(&scratch)?;
 
@@ -339,11 +330,7 @@ fn generate_secrets(local_node: &LocalNode) -> Result<NewSecrets> {
 /// This node's site file with these secrets. The virtual router ID was derived from the old key, so
 /// it is written out to keep it.
 fn site_file_with_secrets(local_node: &LocalNode, secrets: &NewSecrets) -> Result<String> {
-    // `local_node.site` has the values, but not the text with its comments.
-    let mut document: DocumentMut =
-        cias_site::load_on_node(&local_node.root.path(installed::SITE_FILE))?
-            .text
-            .parse()?;
+    let mut document: DocumentMut = local_node.read_site_text()?.parse()?;
     for (key, secret) in &secrets.values {
         document["site"]["secrets"][key] = value(secret);
     }

@@ -45,14 +45,11 @@ pub(super) fn rotate(local_node: &LocalNode, members: &[ClusterPeer]) -> Result<
 /// for them.
 fn replace_keys(system: &System) -> Result<()> {
     let root = &system.root;
-    files::remove_dir_all(&root.path(SCRATCH_DIRECTORY))?;
-    files::create_dir(&root.path(SCRATCH_DIRECTORY), 0o700)?;
+    let directory = root.path(SCRATCH_DIRECTORY);
+    files::remove_dir_all(&directory)?;
+    files::create_dir(&directory, 0o700)?;
 
-    let scratch = |name: &str| {
-        root.path(&format!("{SCRATCH_DIRECTORY}/{name}"))
-            .display()
-            .to_string()
-    };
+    let scratch = |name: &str| directory.join(name).display().to_string();
     let private = scratch("private");
     let public = scratch("public");
     let csrf = scratch("csrf");
@@ -74,7 +71,7 @@ fn replace_keys(system: &System) -> Result<()> {
     }
     files::remove(&root.path(pmxcfs::PREVIOUS_TICKET_PUBLIC_KEY))?;
     durability::sync_pmxcfs(root)?;
-    files::remove_dir_all(&root.path(SCRATCH_DIRECTORY))
+    files::remove_dir_all(&directory)
 }
 
 /// Restarts this node's web services. Guests and running tasks go on.

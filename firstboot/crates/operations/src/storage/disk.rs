@@ -161,7 +161,7 @@ impl<'a> DiskDrain<'a> {
         let has_failed = faults.iter().any(|fault| fault.mount_point == point);
         Ok(Some(Self {
             local_node,
-            server: MetadataClient::at_vip(root, &local_node.site)?,
+            server: local_node.metadata_server()?,
             point,
             is_in_service: !has_failed && is_usable(local_node, point)?,
         }))
@@ -296,17 +296,10 @@ impl<'a> DiskDrain<'a> {
         if rival::configured_disks(local_node.root).is_empty() {
             MfsDaemon::Chunkserver.stop(local_node.system)?;
         } else {
-            local_node.wait_for(
-                "the chunkserver to give the disk up",
-                SETTLE_TIMEOUT,
-                || {
-                    let disks = disk_faults::served_disks(local_node.identity.address).ok()?;
-                    disks
-                        .iter()
-                        .all(|disk| disk.mount_point != self.point)
-                        .then_some(())
-                },
-            )?;
+            local_node.wait_until("the chunkserver to give the disk up", || {
+                disk_faults::served_disks(local_node.identity.address)
+                    .is_ok_and(|disks| disks.iter().all(|disk| disk.mount_point != self.point))
+            })?;
         }
 
         for _ in 0..STABLE_POLLS {

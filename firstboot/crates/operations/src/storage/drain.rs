@@ -96,7 +96,7 @@ pub(crate) fn plan(local_node: &LocalNode) -> Result<OperationReport> {
         return Err(refused(why));
     }
 
-    let server = MetadataClient::at_vip(local_node.root, &local_node.site)?;
+    let server = local_node.metadata_server()?;
     let (Some(own), others) = own_and_other_chunkservers(local_node, &server)? else {
         return match server.chunk_matrix(true)?.missing() {
             0 => Ok(OperationReport::default()),
@@ -160,7 +160,7 @@ pub(crate) fn run(local_node: &LocalNode) -> Result<()> {
 
 /// Returns at once if no chunk has come to depend on this node since [`run`], and otherwise waits.
 pub(super) fn confirm(local_node: &LocalNode) -> Result<()> {
-    let server = MetadataClient::at_vip(local_node.root, &local_node.site)?;
+    let server = local_node.metadata_server()?;
     if chunks_still_to_copy(local_node, &server) == Some(0) {
         return Ok(());
     }
@@ -168,7 +168,7 @@ pub(super) fn confirm(local_node: &LocalNode) -> Result<()> {
 }
 
 fn wait_until_drained(local_node: &LocalNode) -> Result<()> {
-    let server = MetadataClient::at_vip(local_node.root, &local_node.site)?;
+    let server = local_node.metadata_server()?;
     let advice = "`cias leave` goes on, `cias maintenance off` calls it off";
     wait_until_copied(local_node, &server, advice, || {
         chunks_still_to_copy(local_node, &server)

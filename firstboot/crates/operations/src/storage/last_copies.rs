@@ -14,7 +14,7 @@ use cias_storage::moosefs::conf::DRAIN_MARKER;
 use cias_storage::moosefs::detect;
 
 use super::drain::{self, DRAIN_POLL_INTERVAL, PROGRESS_INTERVAL, STABLE_POLLS};
-use crate::common::local_node::{LocalNode, SETTLE_TIMEOUT, refused};
+use crate::common::local_node::{LocalNode, refused};
 use crate::common::node_lock;
 
 /// The content of [`DRAIN_MARKER`] for a maintenance. `cias leave` leaves that file empty.
@@ -73,13 +73,13 @@ pub(crate) fn ensure_copied(local_node: &LocalNode) -> Result<bool> {
         return Ok(false);
     }
 
-    let server = MetadataClient::at_vip(root, &local_node.site)?;
+    let server = local_node.metadata_server()?;
     let context =
         "asking MooseFS whether this node has the only copy of a chunk (--force skips that)";
     // The copies of a chunkserver that has just left still count for a while.
-    let is_settled = || server.is_counting_chunks().ok().filter(|counts| !counts);
+    let is_settled = || matches!(server.is_counting_chunks(), Ok(false));
     local_node
-        .wait_for("the count of the chunks", SETTLE_TIMEOUT, is_settled)
+        .wait_until("the count of the chunks", is_settled)
         .context(context)?;
     let usage = server.usage().context(context)?;
     let holds_chunks = usage.iter().any(|chunkserver| {

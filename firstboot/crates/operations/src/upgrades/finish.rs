@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 
 use anyhow::Result;
 use cias_host::outcome::ErrorClass;
-use cias_host::system::Sysroot;
 use cias_site::former_defaults::{self, is_former_release};
 use cias_site::installed::SITE_FILE;
 use cias_state::unfinished;
@@ -16,7 +15,7 @@ use crate::settings::apply;
 
 /// Applies this node's site file with all new defaults written out.
 pub fn run(local_node: &LocalNode, confirmation: Confirmation) -> Result<OperationReport> {
-    let text = cias_site::load_on_node(&local_node.root.path(SITE_FILE))?.text;
+    let text = local_node.read_site_text()?;
     let text = former_defaults::write_out(&text, &former_defaults::left_out(&text))?;
 
     let mut changed_keys = BTreeSet::new();
@@ -32,20 +31,17 @@ pub fn run(local_node: &LocalNode, confirmation: Confirmation) -> Result<Operati
         changed_keys.extend(difference.changed_keys);
     }
 
+    let (new_defaults, other_keys): (Vec<_>, Vec<_>) = changed_keys
+        .iter()
+        .partition(|key| former_defaults::has_changed(key));
+
     // An interrupted run may have given the last node the file, without applying it there.
-    if !unfinished::is_begun(local_node.root, local_node.command_line)?
-        && !changed_keys
-            .iter()
-            .any(|key| former_defaults::has_changed(key))
-    {
+    if !unfinished::is_begun(local_node.root, local_node.command_line)? && new_defaults.is_empty() {
         return Ok(OperationReport::from_steps([
-            "all new defaults count already".to_owned(),
+            "all new defaults count already",
         ]));
     }
-    if let Some(key) = changed_keys
-        .iter()
-        .find(|key| !former_defaults::has_changed(key))
-    {
+    if let Some(key) = other_keys.first() {
         return Err(ErrorClass::Refused.error(format!(
             "the nodes' site files differ in {key}: give them the right one with `cias site apply`"
         )));
@@ -54,8 +50,8 @@ pub fn run(local_node: &LocalNode, confirmation: Confirmation) -> Result<Operati
 }
 
 /// Refuses a `version` to which this node's site file would mean something else, such as open storage.
-pub(super) fn require_same_meaning(root: &Sysroot, version: &str) -> Result<()> {
-    let text = cias_site::load_on_node(&root.path(SITE_FILE))?.text;
+pub(super) fn require_same_meaning(local_node: &LocalNode, version: &str) -> Result<()> {
+    let text = local_node.read_site_text()?;
     if !is_former_release(version) || former_defaults::keep(&text) == text {
         return Ok(());
     }

@@ -18,7 +18,6 @@ use cias_host::files;
 use cias_host::outcome::ErrorClass;
 use cias_platform::packages;
 use cias_state::role::is_voting;
-use cias_storage::moosefs::chunks::MetadataClient;
 use cias_storage::moosefs::daemon::{MfsDaemon, lock_metadata_server};
 use cias_storage::moosefs::detect::{self, MooseFsOrigin};
 use cias_storage::moosefs::old_mount;
@@ -26,7 +25,7 @@ use nix::sys::signal::{Signal, kill};
 
 use super::storage_key;
 use super::update::mounts::MountReplacement;
-use super::upgrade::UpgradeOptions;
+use super::upgrade::{UpgradeOptions, UpgradePackage};
 use crate::common::local_node::{Confirmation, LocalNode, SETTLE_TIMEOUT, confirm, refused};
 use crate::common::report::OperationReport;
 use crate::common::request::{self, MooseFsState, MooseFsUpgradeStep};
@@ -47,14 +46,14 @@ const PRECONDITION: &str =
 const UNCOMPARED_WARNING: &str = "--force skips the comparison of copies, so MooseFS may keep the \
     worse of two that differ: if a node has ever crashed or lost power, check the guests' disks";
 
-/// Brings all nodes to `package`, which has this `version`.
+/// Brings all nodes to `package`.
 pub(super) fn run(
     local_node: &LocalNode,
-    version: &str,
-    package: &[u8],
+    package: &UpgradePackage,
     options: UpgradeOptions,
     confirmation: Confirmation,
 ) -> Result<OperationReport> {
+    let version = &package.version;
     let members = local_node.refresh_peers()?;
 
     let mut plan = OperationReport::default();
@@ -104,7 +103,7 @@ pub(super) fn run(
     let _suspension = suspension.transpose()?;
     if !to_update.is_empty() {
         local_node.record_begin()?;
-        update_nodes(local_node, &to_update, package)
+        update_nodes(local_node, &to_update, &package.bytes)
             .context("the upgrade of MooseFS is unfinished, and the same command continues it")?;
     }
     drop(lock);
@@ -253,7 +252,7 @@ struct StorageHealth {
 
 impl StorageHealth {
     fn read(local_node: &LocalNode) -> Result<Self> {
-        let server = MetadataClient::at_vip(local_node.root, &local_node.site)?;
+        let server = local_node.metadata_server()?;
         let chunkservers = server.usage()?;
         let is_counting = server.is_counting_chunks()?;
         let matrix = server.chunk_matrix(true)?;
@@ -350,10 +349,9 @@ fn restart_failover_manager(local_node: &LocalNode) -> Result<()> {
         // The process may have exited just now.
         let _ = kill(process, Signal::SIGTERM);
     }
-    local_node.wait_for("a new failover manager", SETTLE_TIMEOUT, || {
-        find().filter(|process| Some(*process) != old)
-    })?;
-    Ok(())
+    local_node.wait_until("a new failover manager", || {
+        find().is_some_and(|process| Some(process) != old)
+    })
 }
 
 fn restart_if_outdated(local_node: &LocalNode, daemon: MfsDaemon) -> Result<()> {

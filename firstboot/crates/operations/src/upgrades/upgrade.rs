@@ -9,6 +9,7 @@ use cias_host::files;
 use cias_host::hex;
 use cias_host::outcome::ErrorClass;
 use cias_host::runner::Command;
+use cias_host::system::Sysroot;
 use cias_machine::packages::MOOSEFS_4_PACKAGES;
 use cias_platform::cluster::durability;
 use cias_platform::packages::PENDING_PACKAGE;
@@ -56,19 +57,12 @@ pub fn run(
     let package = path
         .map(|path| read_package(local_node, path))
         .transpose()?;
-    let (new_version, package) = match package {
-        Some(package) if package.is_moosefs => {
-            return moosefs_upgrade::run(
-                local_node,
-                &package.version,
-                &package.bytes,
-                options,
-                confirmation,
-            );
-        }
-        Some(package) => (Some(package.version), Some(package.bytes)),
-        None => (None, None),
-    };
+    if let Some(package) = &package
+        && package.is_moosefs
+    {
+        return moosefs_upgrade::run(local_node, package, options, confirmation);
+    }
+    let new_version = package.as_ref().map(|package| package.version.clone());
     let _lock = local_node.lock_operations()?;
     let members = local_node.refresh_peers()?;
 
@@ -83,7 +77,7 @@ pub fn run(
         let name = &peer.name;
         if let Some(target) = new_version.clone().or(previous) {
             require_readable_by(&local_node.root.read_text(SITE_FILE)?, &target)?;
-            super::finish::require_same_meaning(local_node.root, &target)?;
+            super::finish::require_same_meaning(local_node, &target)?;
             to_update.push(peer);
             ends_proof |= is_release_without_key(&target);
             plan.steps
@@ -110,13 +104,13 @@ pub fn run(
     let suspension = ends_proof.then(|| storage_key::suspend_proof(local_node));
     let _suspension = suspension.transpose()?;
 
-    if let Some(package) = &package {
-        pmxcfs::write_shared(&local_node.root.path(LAST_UPGRADE), checksum(package))?;
+    if let Some(UpgradePackage { bytes, .. }) = &package {
+        pmxcfs::write_shared(&local_node.root.path(LAST_UPGRADE), checksum(bytes))?;
         durability::sync_pmxcfs(local_node.root)?;
     }
 
     local_node.record_begin()?;
-    let encoded = package.map(|package| STANDARD.encode(package));
+    let encoded = package.map(|package| STANDARD.encode(package.bytes));
     let mut done = OperationReport::default();
     for peer in to_update {
         log::info!("{} installs", peer.name);
@@ -165,20 +159,15 @@ fn checksum(package: &[u8]) -> String {
 
 fn control_field(local_node: &LocalNode, path: &Path, name: &str) -> Result<String> {
     let call = packages::print_field(path, name);
-    Ok(local_node
-        .system
-        .runner
-        .run(&call)?
-        .stdout
-        .trim()
-        .to_owned())
+    let output = local_node.system.runner.run(&call)?;
+    Ok(output.stdout.trim().to_owned())
 }
 
 /// A package of this program or of `MooseFS`.
-struct UpgradePackage {
+pub(super) struct UpgradePackage {
     is_moosefs: bool,
-    version: String,
-    bytes: Vec<u8>,
+    pub(super) version: String,
+    pub(super) bytes: Vec<u8>,
 }
 
 fn read_package(local_node: &LocalNode, path: &Path) -> Result<UpgradePackage> {
@@ -228,9 +217,8 @@ fn read_package(local_node: &LocalNode, path: &Path) -> Result<UpgradePackage> {
 }
 
 /// This package's paragraph in dpkg's status file.
-fn dpkg_status_paragraph(local_node: &LocalNode) -> String {
-    let all = local_node
-        .root
+fn dpkg_status_paragraph(root: &Sysroot) -> String {
+    let all = root
         .read_trimmed(packages::DPKG_STATUS_FILE)
         .unwrap_or_default();
     all.split("\n\n")
@@ -253,13 +241,13 @@ pub(crate) fn versions(local_node: &LocalNode) -> NodeVersions {
         None
     };
     NodeVersions {
-        installed: installed_version(local_node),
+        installed: installed_version(root),
         previous,
     }
 }
 
-fn installed_version(local_node: &LocalNode) -> String {
-    dpkg_status_paragraph(local_node)
+fn installed_version(root: &Sysroot) -> String {
+    dpkg_status_paragraph(root)
         .lines()
         .find_map(|line| line.strip_prefix("Version: "))
         .unwrap_or("an unknown version")
@@ -296,7 +284,7 @@ pub(crate) fn install_or_roll_back(
             files::rename(&root.path(PENDING_PACKAGE), &root.path(CURRENT_PACKAGE))?;
         }
     }
-    Ok(installed_version(local_node))
+    Ok(installed_version(root))
 }
 
 fn roll_back(local_node: &LocalNode) -> Result<()> {
@@ -313,7 +301,7 @@ fn is_already_installed(local_node: &LocalNode, package: &[u8]) -> bool {
     !local_node.root.exists(PENDING_PACKAGE)
         && files::has_content(&current, package, 0o600)
         && control_field(local_node, &current, "Version")
-            .is_ok_and(|version| version == installed_version(local_node))
+            .is_ok_and(|version| version == installed_version(local_node.root))
 }
 
 /// Installs a package, and waits until the node works with it.
@@ -322,7 +310,7 @@ fn install_and_verify(local_node: &LocalNode, file: &str) -> Result<()> {
     let install = packages::install(&local_node.root.path(file));
     local_node.restart_daemons_after(|| {
         runner.run(&install)?;
-        if is_release_without_key(&installed_version(local_node)) {
+        if is_release_without_key(&installed_version(local_node.root)) {
             // That release would keep the option, also for a MooseFS that refuses it.
             key_rounds::local::name_for_mounts(local_node.root, false)?;
         }
@@ -379,26 +367,17 @@ fn repack_installed_version(local_node: &LocalNode) -> Result<()> {
         )?;
     }
 
-    let paragraph = dpkg_status_paragraph(local_node) + "\n";
-    let is_control = |line: &&str| {
-        !["Status:", "Config-Version:", "Conffiles:", " /"]
-            .iter()
-            .any(|prefix| line.starts_with(prefix))
-    };
-    files::write(
-        &tree.join("DEBIAN/control"),
-        paragraph
-            .split_inclusive('\n')
-            .filter(is_control)
-            .collect::<String>(),
-        0o644,
-    )?;
+    let paragraph = dpkg_status_paragraph(root) + "\n";
+    let status_only = ["Status:", "Config-Version:", "Conffiles:", " /"];
+    let control: String = paragraph
+        .split_inclusive('\n')
+        .filter(|line| !status_only.iter().any(|prefix| line.starts_with(prefix)))
+        .collect();
+    files::write(&tree.join("DEBIAN/control"), control, 0o644)?;
 
     let package = tree.with_extension("deb");
-    local_node
-        .system
-        .runner
-        .run(&packages::build(&tree, &package))?;
+    let build = packages::build(&tree, &package);
+    local_node.system.runner.run(&build)?;
     files::copy(&package, &root.path(PREVIOUS_PACKAGE))?;
     files::remove(&package)?;
     files::remove_dir_all(&tree)

@@ -24,8 +24,7 @@ pub(super) fn check(pass: &WatchPass) -> Result<OperationReport> {
     }
     let node = ProbedNode::read(local_node.root, local_node.site.clone().into())?;
     if !node.is_master {
-        pass.save_state(&())?;
-        return Ok(pass.idle("the Master watches the health of all nodes"));
+        return pass.reset("the Master watches the health of all nodes");
     }
 
     let mut steps = Vec::from_iter(report_stopped_monitor(pass)?);

@@ -45,15 +45,6 @@ pub enum Watcher {
 }
 
 impl Watcher {
-    /// The watchers that every site needs.
-    const ALWAYS: [Self; 5] = [
-        Self::Nodes,
-        Self::Power,
-        Self::Mounts,
-        Self::Health,
-        Self::Scrub,
-    ];
-
     /// As on the command line.
     pub fn name(self) -> &'static str {
         match self {
@@ -96,6 +87,12 @@ impl WatchPass<'_> {
         OperationReport::from_steps([reason])
     }
 
+    /// Like [`Self::idle`], and clears the state, so that all timeouts restart.
+    fn reset(&self, reason: &str) -> Result<OperationReport> {
+        self.save_state(&())?;
+        Ok(self.idle(reason))
+    }
+
     /// Logs a decision with its reason, and returns its text. Call this before acting on the
     /// decision, which may fail or power the node off.
     fn log_decision(&self, decision: String) -> String {
@@ -130,11 +127,8 @@ impl WatchPass<'_> {
         if !self.may_act {
             return Ok(());
         }
-        files::write(
-            &self.local_node.root.path(&self.state_file),
-            serde_json::to_vec(state)?,
-            0o644,
-        )
+        let path = self.local_node.root.path(&self.state_file);
+        files::write(&path, serde_json::to_vec(state)?, 0o644)
     }
 }
 
@@ -161,8 +155,7 @@ pub fn run(
         Watcher::Nodes | Watcher::Mounts | Watcher::Qdevice | Watcher::Scrub
             if site_maintenance::is_active(local_node.root) =>
         {
-            pass.save_state(&())?;
-            Ok(pass.idle(SITE_MAINTENANCE_MESSAGE))
+            pass.reset(SITE_MAINTENANCE_MESSAGE)
         }
         Watcher::Nodes => nodes::check(&pass),
         Watcher::Power => power::check(&pass),

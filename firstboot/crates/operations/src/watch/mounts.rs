@@ -36,19 +36,19 @@ const MOUNTED_STORAGE_TYPES: [&str; 4] = ["nfs", "cifs", "glusterfs", "cephfs"];
 
 /// Is something mounted at `point`, and does it answer?
 pub(crate) fn can_read(local_node: &LocalNode, point: &str) -> bool {
-    shared_mounts(local_node.root)
-        .iter()
-        .any(|own| own == point)
-        && is_responsive(local_node.system, point, MOUNT_TIMEOUT)
+    is_mounted(local_node.root, point) && is_responsive(local_node.system, point, MOUNT_TIMEOUT)
+}
+
+fn is_mounted(root: &Sysroot, point: &str) -> bool {
+    shared_mounts(root).iter().any(|own| own == point)
 }
 
 pub(super) fn check(pass: &WatchPass) -> Result<OperationReport> {
     let local_node = pass.local_node;
     if ElectorView::read_last(local_node.root).is_some_and(|view| !view.fencing.frozen.is_empty()) {
-        pass.save_state(&())?;
-        return Ok(pass.idle(
+        return pass.reset(
             "the election daemon keeps this node from its storages while its guests are frozen",
-        ));
+        );
     }
 
     // For each mount point, since when it hangs.
@@ -176,20 +176,15 @@ fn remount(local_node: &LocalNode, point: &str) -> Result<()> {
         let _ = kill(process, Signal::SIGKILL);
     }
 
-    local_node
-        .system
-        .runner
-        .output(&Command::new("umount").args(["--no-canonicalize", "-f", "-l", point]))?;
+    let unmount = Command::new("umount").args(["--no-canonicalize", "-f", "-l", point]);
+    local_node.system.runner.output(&unmount)?;
 
     if point == MOOSEFS_MOUNT_POINT {
         local_node.converge()?;
     }
     // Proxmox VE mounts a NAS by itself.
     local_node.wait_for("the new mount", Duration::from_mins(1), || {
-        shared_mounts(local_node.root)
-            .iter()
-            .any(|own| own == point)
-            .then_some(())
+        is_mounted(local_node.root, point).then_some(())
     })
 }
 

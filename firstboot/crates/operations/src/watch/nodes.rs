@@ -15,7 +15,6 @@ use cias_notify::event;
 use cias_platform::capabilities;
 use cias_platform::guests::GuestKind;
 use cias_platform::guests::config::{self, DiskSharing, GuestConfig};
-use cias_storage::moosefs::chunks::MetadataClient;
 use serde::{Deserialize, Serialize};
 
 use super::WatchPass;
@@ -25,8 +24,10 @@ use crate::common::report::OperationReport;
 use crate::departures::{forget, remove};
 use crate::storage::{last_copies, user_storage};
 
+const NOT_MASTER_MESSAGE: &str = "only an elected Master watches the nodes";
+
 /// One period in which a node is unreachable.
-#[derive(Clone, Copy, Serialize, Deserialize)]
+#[derive(Clone, Copy, Default, Serialize, Deserialize)]
 struct Outage {
     /// When the watcher first saw the outage.
     since: Duration,
@@ -55,7 +56,7 @@ pub(super) fn check(pass: &WatchPass) -> Result<OperationReport> {
 
     let view_as_master = || ElectorView::read_fresh(local_node.root).filter(|view| view.is_master);
     if view_as_master().is_none() {
-        return forget_outages(pass);
+        return pass.reset(NOT_MASTER_MESSAGE);
     }
     if pass.may_act {
         done.append(forget::finish_interrupted_removals(local_node)?);
@@ -76,7 +77,7 @@ pub(super) fn check(pass: &WatchPass) -> Result<OperationReport> {
     // `/etc/pve` blocks for a while when a node dies. A view from before that lacks the node's last
     // frame, so the next pass would see a new outage. This node may also have lost the role.
     let Some(view) = view_as_master() else {
-        done.append(forget_outages(pass)?);
+        done.append(pass.reset(NOT_MASTER_MESSAGE)?);
         return Ok(done);
     };
     let outages_before: BTreeMap<String, Outage> = pass.load_state();
@@ -104,21 +105,14 @@ pub(super) fn check(pass: &WatchPass) -> Result<OperationReport> {
         let mut outage = known.unwrap_or(Outage {
             since: pass.first_seen(),
             last_heard,
-            overlapped_another: false,
-            is_notified: false,
-            has_restored: false,
+            ..Outage::default()
         });
         outage.overlapped_another |= unreachable.len() > 1;
 
         let remaining = (outage.since + timeout).saturating_sub(pass.now);
         if remaining.is_zero() {
-            done.append(handle_expired_outage(
-                pass,
-                &view,
-                name,
-                all.len(),
-                &mut outage,
-            ));
+            let report = handle_expired_outage(pass, &view, name, all.len(), &mut outage);
+            done.append(report);
         } else {
             let minutes = remaining.as_secs().div_ceil(60);
             done.steps.push(pass.log_decision(format!(
@@ -134,12 +128,6 @@ pub(super) fn check(pass: &WatchPass) -> Result<OperationReport> {
     } else {
         done
     })
-}
-
-/// The pass of a node that is not the Master.
-fn forget_outages(pass: &WatchPass) -> Result<OperationReport> {
-    pass.save_state(&())?;
-    Ok(pass.idle("only an elected Master watches the nodes"))
 }
 
 /// What the elector last heard from this node.
@@ -339,9 +327,7 @@ fn objection_to_removal(
     if !local_node.storage().has_moosefs() {
         return Ok(None);
     }
-    let missing = MetadataClient::at_vip(root, &local_node.site)?
-        .chunk_matrix(true)?
-        .missing();
+    let missing = local_node.metadata_server()?.chunk_matrix(true)?.missing();
     Ok((missing > 0).then_some("it may have the only copy of some chunks"))
 }
 

@@ -48,8 +48,7 @@ pub(super) fn check(pass: &WatchPass) -> Result<OperationReport> {
     let local_node = pass.local_node;
     let previous: PowerState = pass.load_state();
     if local_node.site.power.minutes == 0 {
-        pass.save_state(&())?;
-        return Ok(pass.idle("the power is not watched: power.minutes is 0"));
+        return pass.reset("the power is not watched: power.minutes is 0");
     }
 
     let mut signs = previous.signs.observe(local_node);
@@ -96,11 +95,8 @@ pub(super) fn check(pass: &WatchPass) -> Result<OperationReport> {
         });
     };
 
-    let remaining = time_left(
-        signs,
-        local_node.site.power.minutes,
-        pass.now.saturating_sub(off_since),
-    );
+    let off_for = pass.now.saturating_sub(off_since);
+    let remaining = time_left(signs, local_node.site.power.minutes, off_for);
     let who = if signs.is_master {
         "the site"
     } else {
@@ -187,23 +183,19 @@ fn shut_down(local_node: &LocalNode, is_master: bool) -> Result<()> {
     }
 
     let all = [&me[..], &others].concat();
-    warn(outcome::join_errors(parallel::parallel_map(
-        &all,
-        MAX_PARALLEL_REQUESTS,
-        |peer| {
-            // The HA manager would stop its guests only at power-off, when other nodes are already
-            // ending MooseFS and the quorum.
-            if is_whole_site && ha_fencing::is_installed(local_node.root) {
-                warn(local_node.request(peer, request::FreezeHaResources));
-            }
-            local_node.request(peer, request::StopGuests)
-        },
-    )));
-    warn(outcome::join_errors(parallel::parallel_map(
-        &others,
-        MAX_PARALLEL_REQUESTS,
-        |peer| local_node.request(peer, request::PowerOff),
-    )));
+    let stopped = parallel::parallel_map(&all, MAX_PARALLEL_REQUESTS, |peer| {
+        // The HA manager would stop its guests only at power-off, when other nodes are already
+        // ending MooseFS and the quorum.
+        if is_whole_site && ha_fencing::is_installed(local_node.root) {
+            warn(local_node.request(peer, request::FreezeHaResources));
+        }
+        local_node.request(peer, request::StopGuests)
+    });
+    warn(outcome::join_errors(stopped));
+    let powered_off = parallel::parallel_map(&others, MAX_PARALLEL_REQUESTS, |peer| {
+        local_node.request(peer, request::PowerOff)
+    });
+    warn(outcome::join_errors(powered_off));
 
     // In a shutdown of the whole site the others stay up until the Master has ended its services,
     // too.

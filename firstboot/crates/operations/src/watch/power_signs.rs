@@ -133,12 +133,8 @@ impl PowerSigns {
         let answers = parallel::parallel_map(&targets, 16, |address| {
             let ping =
                 Command::new("ping").args(["-n", "-c", "1", "-w", "5", &address.to_string()]);
-            local_node
-                .system
-                .runner
-                .run(&ping)
-                .is_ok()
-                .then_some(*address)
+            let has_answered = local_node.system.runner.run(&ping).is_ok();
+            has_answered.then_some(*address)
         });
         let (in_lan, beyond_lan): (Vec<_>, Vec<_>) = answers
             .into_iter()

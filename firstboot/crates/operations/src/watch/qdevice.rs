@@ -14,8 +14,6 @@ use cias_host::system::System;
 use cias_platform::cluster::{conf, durability, pvecm, qdevice};
 use cias_platform::pmxcfs;
 use cias_platform::pmxcfs::cias::QDEVICE_RECORD;
-use cias_state::journal;
-use cias_state::role::MasterRole;
 
 use super::WatchPass;
 use crate::common::local_node::LocalNode;
@@ -40,7 +38,7 @@ pub(super) fn check(pass: &WatchPass) -> Result<OperationReport> {
 fn adapt(pass: &WatchPass) -> Result<OperationReport> {
     let local_node = pass.local_node;
     let (root, system) = (local_node.root, local_node.system);
-    if !MasterRole::of(root, journal::read(root)?.and_then(|state| state.role)).is_master() {
+    if !local_node.is_master()? {
         return Ok(pass.idle("the Master looks after the QDevice"));
     }
     if site_file::is_behind(root, &local_node.identity.name)? {

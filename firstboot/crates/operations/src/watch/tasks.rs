@@ -17,6 +17,7 @@ use cias_state::journal;
 use cias_state::periodic::{Task, TaskNode};
 use cias_state::step::Step;
 use cias_state::update::UpdateRecord;
+use clap::ValueEnum;
 
 use super::{Watcher, corosync_restart};
 use crate::evacuation::stopped_guests;
@@ -56,24 +57,23 @@ pub fn of_node(root: &Sysroot) -> Vec<Task> {
 
     // The watchers ignore `--root` and act on the real machine, so they do not run in tests.
     if root.is_real() {
-        tasks.push(watcher_task(Watcher::Qdevice).paced_by(wait_for_qdevice_check));
-        tasks.extend(Watcher::ALWAYS.map(watcher_task));
+        tasks.extend(Watcher::value_variants().iter().copied().map(watcher_task));
     }
     tasks
 }
 
 fn watcher_task(watcher: Watcher) -> Task {
-    Task::with(
-        watcher.name(),
-        watcher.interval(),
-        watcher,
-        |watcher, node| {
-            if *watcher == Watcher::Qdevice && !qdevice::is_watched(node.root, &node.site()?) {
-                return Ok(());
-            }
-            node.run_subcommand(&["watch", watcher.name()])
-        },
-    )
+    let run = |watcher: &mut Watcher, node: &TaskNode| {
+        if *watcher == Watcher::Qdevice && !qdevice::is_watched(node.root, &node.site()?) {
+            return Ok(());
+        }
+        node.run_subcommand(&["watch", watcher.name()])
+    };
+    let task = Task::with(watcher.name(), watcher.interval(), watcher, run);
+    match watcher {
+        Watcher::Qdevice => task.paced_by(wait_for_qdevice_check),
+        _ => task,
+    }
 }
 
 fn wait_for_qdevice_check(system: &System) -> Result<()> {

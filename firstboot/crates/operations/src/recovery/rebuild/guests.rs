@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::Result;
 use cias_cluster::peers::ClusterPeer;
 use cias_guests::restore::archive;
-use cias_guests::{Guest, GuestState, Intent, Inventory};
+use cias_guests::{Guest, GuestState, Intent, Inventory, Plan};
 use cias_host::system::System;
 use cias_platform::guests::config::{self, DiskSharing, GuestConfig};
 use cias_platform::guests::presence::{self, VolumeState};
@@ -18,6 +18,7 @@ use cias_storage::backup;
 use cias_storage::moosefs::mount_point::is_moosefs_mounted;
 
 use super::merge::{self, MergedFiles};
+use super::participant::running_guests;
 use crate::common::local_node::LocalNode;
 use crate::common::report::OperationReport;
 use crate::common::request::{self, GuestFiles};
@@ -94,17 +95,12 @@ fn parse(files: &GuestFiles) -> (Storages, Vec<GuestConfig>) {
 }
 
 /// The restores that this node's guests would need with these `files`. Does not read `/etc/pve`.
-pub(super) fn plan_recovery(
-    local_node: &LocalNode,
-    files: &GuestFiles,
-    running: &BTreeSet<u32>,
-) -> cias_guests::Plan {
-    let (storages, configs) = parse(files);
+pub(crate) fn plan_recovery(local_node: &LocalNode, files: &GuestFiles) -> Plan {
+    let running = running_guests(local_node.root);
+    let (storages, mut configs) = parse(files);
     let mut inventory = Inventory::default();
-    for config in configs
-        .into_iter()
-        .filter(|config| !running.contains(&config.id))
-    {
+    configs.retain(|config| !running.contains(&config.id));
+    for config in configs {
         let mut guest = Guest::new(config, &local_node.identity.name, GuestState::Stopped);
         look_for_disks(local_node.system, &storages, &mut guest);
         guest.archive = Ok("its newest archive".to_owned());

@@ -1,7 +1,7 @@
 //! `cias rebuild`: creates the Proxmox VE cluster again on this node, from the freshest files that
 //! any node has. `MooseFS` and the elector are not touched, and guests keep running.
 
-pub(super) mod guests;
+pub(crate) mod guests;
 pub(super) mod merge;
 pub(crate) mod participant;
 
@@ -12,6 +12,7 @@ use cias_cluster::database;
 use cias_cluster::networks::links;
 use cias_cluster::peers::{self, ClusterPeer};
 use cias_cluster::voting::view::ElectorView;
+use cias_host::system::Sysroot;
 use cias_host::{files, outcome, parallel};
 use cias_notify::event;
 use cias_platform::cluster::{self, durability, ha_fencing, pvecm, votes};
@@ -228,24 +229,21 @@ fn execute(local_node: &LocalNode, journal: &mut RebuildJournal) -> Result<Opera
         regain_quorum(local_node)?;
     }
 
+    let names: Vec<&str> = journal.members.iter().map(|peer| &*peer.name).collect();
     let mut done = OperationReport {
         steps: vec![format!(
             "the cluster was created again, and has the nodes {}",
-            comma_separated_names(&journal.members)
+            names.join(", ")
         )],
         follow_ups: journal.creation_warnings.clone().unwrap_or_default(),
     };
 
     log::info!("each node sees to its services and guests");
-    let replies =
-        parallel::parallel_map(
-            &journal.members,
-            MAX_PARALLEL_REQUESTS,
-            |peer| match journal.restores.clone() {
-                Some(restores) => local_node.request(peer, request::ResumeAsShown(restores)),
-                None => local_node.request(peer, request::ResumeAfterRebuild),
-            },
-        );
+    let resume = |peer: &ClusterPeer| match journal.restores.clone() {
+        Some(restores) => local_node.request(peer, request::ResumeAsShown(restores)),
+        None => local_node.request(peer, request::ResumeAfterRebuild),
+    };
+    let replies = parallel::parallel_map(&journal.members, MAX_PARALLEL_REQUESTS, resume);
     // A restore that has failed on one node must not keep the guests of the lost nodes down.
     let removals = journal
         .lost_nodes
@@ -280,22 +278,13 @@ fn remove_lost_node(local_node: &LocalNode, name: &str) -> Result<OperationRepor
     })
 }
 
-fn comma_separated_names(peers: &[ClusterPeer]) -> String {
-    peers
-        .iter()
-        .map(|peer| &*peer.name)
-        .collect::<Vec<_>>()
-        .join(", ")
-}
-
 /// Lowers the expected votes if quorum is lost. An interrupted join, or a node that died after
 /// joining, leaves a vote that is missing.
 fn regain_quorum(local_node: &LocalNode) -> Result<()> {
     if local_node.proven_quorum().is_none() {
         votes::accept_present(local_node.system)?;
     }
-    local_node.wait_for("a quorum", SETTLE_TIMEOUT, || local_node.proven_quorum())?;
-    Ok(())
+    local_node.wait_for_quorum()
 }
 
 /// Asks each node for its holdings. All must answer: an unreachable one may run guests, and would
@@ -304,11 +293,7 @@ fn gather_holdings(
     local_node: &LocalNode,
     journal: &RebuildJournal,
 ) -> Result<BTreeMap<String, NodeHoldings>> {
-    let RebuildJournal {
-        members,
-        lost_nodes,
-        ..
-    } = journal;
+    let (members, lost_nodes) = (&journal.members, &journal.lost_nodes);
     if let Some(old) = members.iter().find(|peer| peer.keys.is_none()) {
         return Err(refused(format!(
             "{} has never published its ssh keys, without which it cannot be reached meanwhile: upgrade it",
@@ -384,37 +369,35 @@ fn recreate_cluster(local_node: &LocalNode, journal: &RebuildJournal) -> Result<
     // Gather again, because the old cluster has accepted writes since the plan was shown.
     let all = gather_holdings(local_node, journal)?;
     let archive = archive_holdings(local_node, &all)?;
-    let MergedFiles {
-        files,
-        mut warnings,
-        ..
-    } = merge::merge(cluster::of(root), &all).map_err(refused)?;
+    let merged = merge::merge(cluster::of(root), &all).map_err(refused)?;
 
     log::info!("this node creates the cluster");
     // The files come first, so that nobody ever sees a cluster without its ledger and its guests.
-    for (path, text) in &files {
-        pmxcfs::write_shared(
-            &root.path(&pmxcfs::path(path)),
-            files::encode_lossless(text),
-        )?;
-    }
+    write_to_pmxcfs(root, &merged.files)?;
 
     let links = participant::own_links(local_node)?;
     let create = pvecm::create(&local_node.site.site.cluster_name, &links).timeout(SETTLE_TIMEOUT);
     let output = pvecm::attempt(local_node.system.runner, &create)?;
-    local_node.wait_for(
-        &format!("the new cluster ({output})"),
-        SETTLE_TIMEOUT,
-        || local_node.proven_quorum(),
-    )?;
+    let what = format!("the new cluster ({output})");
+    local_node.wait_until(&what, || local_node.proven_quorum().is_some())?;
     durability::sync_membership(root)?;
 
+    let mut warnings = merged.warnings;
     if !warnings.is_empty() {
         warnings.push(format!(
             "compare what each node had, which is in {archive} on {me}"
         ));
     }
     Ok(warnings)
+}
+
+/// Writes `texts`, which are by their paths below `/etc/pve`.
+pub(super) fn write_to_pmxcfs(root: &Sysroot, texts: &BTreeMap<String, String>) -> Result<()> {
+    for (path, text) in texts {
+        let file = root.path(&pmxcfs::path(path));
+        pmxcfs::write_shared(&file, files::encode_lossless(text))?;
+    }
+    Ok(())
 }
 
 /// Keeps each node's `/etc/pve` in a tar file for the administrator, and returns its path.
@@ -436,10 +419,8 @@ fn archive_holdings(
         }
     }
 
-    let path = format!(
-        "{}/etc-pve.tar",
-        database::create_backup_dir(local_node.root, "all-nodes")?
-    );
+    let directory = database::create_backup_dir(local_node.root, "all-nodes")?;
+    let path = format!("{directory}/etc-pve.tar");
     files::write(&local_node.root.path(&path), archive.into_inner()?, 0o600)?;
     Ok(path)
 }

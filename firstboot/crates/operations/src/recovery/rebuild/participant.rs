@@ -9,7 +9,6 @@ use cias_cluster::enrol::protocol::JoinWelcome;
 use cias_cluster::join::{PVECM_ADD_TIMEOUT, trust};
 use cias_cluster::networks::links;
 use cias_cluster::peers::{self, ClusterPeer};
-use cias_guests::Plan;
 use cias_guests::local::processes;
 use cias_host::files;
 use cias_host::system::{Sysroot, System};
@@ -29,7 +28,7 @@ use cias_storage::moosefs::mount_point::is_moosefs_mounted;
 
 use crate::common::local_node::{LocalNode, SETTLE_TIMEOUT};
 use crate::common::report::OperationReport;
-use crate::common::request::{GuestFiles, NodeHoldings};
+use crate::common::request::NodeHoldings;
 
 /// This node's holdings at the moment when a rebuild dissolved its cluster.
 static SAVED_HOLDINGS: JsonFile<NodeHoldings, Strict> =
@@ -183,14 +182,9 @@ fn guests_with_local_disks(system: &System, files: &PmxcfsSnapshot) -> Result<BT
     Ok(guests)
 }
 
-/// The restores that this node's guests would need in a cluster with these `files`.
-pub(crate) fn plan_recovery(local_node: &LocalNode, files: &GuestFiles) -> Plan {
-    super::guests::plan_recovery(local_node, files, &running_guests(local_node.root))
-}
-
 /// The guests that run here, found without `/etc/pve`. The kernel lists its containers, and the
 /// host as number 0.
-fn running_guests(root: &Sysroot) -> BTreeSet<u32> {
+pub(super) fn running_guests(root: &Sysroot) -> BTreeSet<u32> {
     let list = root.read_trimmed("/proc/vz/veinfo").unwrap_or_default();
     let containers = list
         .lines()
@@ -214,52 +208,39 @@ pub(crate) fn dissolve(local_node: &LocalNode, founder: &str) -> Result<()> {
 
 /// Joins the new cluster, unless this node is in it.
 pub(crate) fn join(local_node: &LocalNode, founder: &ClusterPeer) -> Result<()> {
+    let (root, system) = (local_node.root, local_node.system);
     let has_joined = || {
         local_node
             .proven_quorum()
             .filter(|members| members.is_online(&founder.name))
     };
-
-    if has_joined().is_none() {
-        let needs_empty_database = is_cluster_configured(local_node.root)
-            || local_node
-                .root
-                .exists(cluster::of(local_node.root).key_file())
-            || !local_node.root.exists(pmxcfs::LOCAL_NODE_LINK);
-        if needs_empty_database {
-            dissolve(local_node, &founder.name)?;
-        }
-
-        let host_keys = founder
-            .keys
-            .clone()
-            .context("the founder's keys are not known")?
-            .host;
-        let cluster = local_node.site.site.cluster_name.clone();
-        trust::trust_master(
-            local_node.system,
-            &JoinWelcome {
-                master: founder.name.clone(),
-                address: founder.address,
-                host_keys,
-                cluster,
-                warning: None,
-                links: pvecm::LinkAddresses::new(),
-            },
-        )?;
-
-        let output = pvecm::attempt(
-            local_node.system.runner,
-            &pvecm::join(local_node.root, founder.address, &own_links(local_node)?)
-                .timeout(PVECM_ADD_TIMEOUT),
-        )?;
-        local_node.wait_for(
-            &format!("the join ({output})"),
-            JOIN_VISIBLE_TIMEOUT,
-            has_joined,
-        )?;
+    if has_joined().is_some() {
+        return durability::sync_membership(root);
     }
-    durability::sync_membership(local_node.root)
+
+    let needs_empty_database = is_cluster_configured(root)
+        || root.exists(cluster::of(root).key_file())
+        || !root.exists(pmxcfs::LOCAL_NODE_LINK);
+    if needs_empty_database {
+        dissolve(local_node, &founder.name)?;
+    }
+
+    let keys = founder.keys.clone();
+    let welcome = JoinWelcome {
+        master: founder.name.clone(),
+        address: founder.address,
+        host_keys: keys.context("the founder's keys are not known")?.host,
+        cluster: local_node.site.site.cluster_name.clone(),
+        warning: None,
+        links: pvecm::LinkAddresses::new(),
+    };
+    trust::trust_master(system, &welcome)?;
+
+    let add = pvecm::join(root, founder.address, &own_links(local_node)?);
+    let output = pvecm::attempt(system.runner, &add.timeout(PVECM_ADD_TIMEOUT))?;
+    let what = format!("the join ({output})");
+    local_node.wait_for(&what, JOIN_VISIBLE_TIMEOUT, has_joined)?;
+    durability::sync_membership(root)
 }
 
 /// Starts this node's services and guests again after the rebuild.
@@ -269,9 +250,7 @@ pub(crate) fn resume(
 ) -> Result<OperationReport> {
     files::remove(&local_node.root.path(REBUILDING_MARKER))?;
     SAVED_HOLDINGS.remove(local_node.root)?;
-    local_node.wait_for("a quorum", SETTLE_TIMEOUT, || {
-        local_node.refresh_peers().ok()
-    })?;
+    local_node.wait_until("a quorum", || local_node.refresh_peers().is_ok())?;
     stack::restart_services(local_node.system, &stack::DATABASE_READERS)?;
     // All nodes have joined by now, so the HA manager takes none of them for dead.
     ha_fencing::arm(local_node.system)?;
@@ -324,6 +303,8 @@ mod tests {
     use cias_platform::testing::mark_as_pve9;
 
     use super::*;
+    use crate::common::request::GuestFiles;
+    use crate::recovery::rebuild::guests::plan_recovery;
 
     #[test]
     fn running_containers_count_and_their_host_does_not() {

@@ -40,12 +40,9 @@ pub(super) fn choose_bundles<'a>(
 
     let mut sources = Vec::from_iter(given);
     for (node, survey) in surveys {
-        sources.extend(
-            survey
-                .bundles
-                .iter()
-                .map(|bundle| BundleSource { node, bundle }),
-        );
+        for bundle in &survey.bundles {
+            sources.push(BundleSource { node, bundle });
+        }
     }
     if let Some(given) = given {
         sources.retain(|other| other.bundle.header.file_system == given.bundle.header.file_system);
@@ -58,10 +55,8 @@ pub(super) fn choose_bundles<'a>(
     let &metadata = sources
         .iter()
         .max_by_key(|source| {
-            let FoundBundle {
-                header, version, ..
-            } = source.bundle;
-            (chunks_of(source), header.recoveries, header.term, *version)
+            let (header, version) = (&source.bundle.header, source.bundle.version);
+            (chunks_of(source), header.recoveries, header.term, version)
         })
         .ok_or("this cluster already runs the storage that the bundles are of")?;
 
@@ -84,10 +79,8 @@ pub(super) fn choose_bundles<'a>(
         .into_iter()
         .filter(|source| source.bundle.header.cluster == metadata.bundle.header.cluster)
         .max_by_key(|source| {
-            (
-                source.bundle.header.settings_at,
-                source.bundle.header.written_at,
-            )
+            let header = &source.bundle.header;
+            (header.settings_at, header.written_at)
         });
 
     Ok(ChosenBundles {

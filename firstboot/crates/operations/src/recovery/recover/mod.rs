@@ -35,6 +35,7 @@ use serde::{Deserialize, Serialize};
 
 use self::plan::{RecoveryPlan, RecoveryReport};
 use super::rebuild::merge::parse_guest_path;
+use super::rebuild::write_to_pmxcfs;
 use crate::OperationReport;
 use crate::common::local_node::{Confirmation, LocalNode, SETTLE_TIMEOUT, confirm, refused};
 use crate::common::request::{self, RecoveryStep};
@@ -313,12 +314,7 @@ fn define_guests(root: &Sysroot, configs: &BTreeMap<String, String>) -> Result<O
 }
 
 fn write_files(root: &Sysroot, texts: &BTreeMap<String, String>) -> Result<()> {
-    for (path, text) in texts {
-        pmxcfs::write_shared(
-            &root.path(&pmxcfs::path(path)),
-            files::encode_lossless(text),
-        )?;
-    }
+    write_to_pmxcfs(root, texts)?;
     durability::sync_pmxcfs(root)
 }
 

@@ -47,11 +47,9 @@ pub(crate) fn survey(local_node: &LocalNode) -> Result<NodeSurvey> {
             survey.faults.push(format!("{error:#}"));
         }
     }
-    survey.faults.extend(
-        missing
-            .iter()
-            .map(|point| format!("{point} is not mounted")),
-    );
+    for point in missing {
+        survey.faults.push(format!("{point} is not mounted"));
+    }
     Ok(survey)
 }
 

@@ -102,12 +102,9 @@ pub(super) fn make(
     let mut doubts = Vec::new();
     for peer in members {
         let survey = local_node.request(peer, request::SurveyRecovery)?;
-        doubts.extend(
-            survey
-                .faults
-                .iter()
-                .map(|fault| format!("{}: {fault}", peer.name)),
-        );
+        for fault in &survey.faults {
+            doubts.push(format!("{}: {fault}", peer.name));
+        }
         surveys.insert(peer.name.clone(), survey);
     }
     let given = given
@@ -225,11 +222,9 @@ fn find_successors(
 }
 
 fn read_given(local_node: &LocalNode, path: &Path) -> Result<FoundBundle> {
-    let bundle = FoundBundle::read(
-        local_node.root,
-        &std::path::absolute(path)?.to_string_lossy(),
-    )
-    .map_err(|error| ErrorClass::BadInput.error(format!("--from: {error:#}")))?;
+    let path = std::path::absolute(path)?;
+    let bundle = FoundBundle::read(local_node.root, &path.to_string_lossy())
+        .map_err(|error| ErrorClass::BadInput.error(format!("--from: {error:#}")))?;
     if !bundle.header.has_metadata() {
         return Err(refused(format!(
             "{} is of a site without MooseFS: `cias bundle FILE --unpack DIR` gives you its settings",

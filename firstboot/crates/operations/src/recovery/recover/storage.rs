@@ -8,7 +8,6 @@ use cias_host::outcome::ErrorClass;
 use cias_host::system::{Sysroot, System};
 use cias_host::{clock, files};
 use cias_storage::moosefs::account::daemon_account;
-use cias_storage::moosefs::chunks::MetadataClient;
 use cias_storage::moosefs::metadata::{RUNNING_FILE, SAVED_FILE};
 use cias_storage::moosefs::{changelog, detect, history, restore};
 use cias_storage::recovery::bundle::Bundle;
@@ -55,11 +54,9 @@ pub(super) fn stage_metadata(system: &System, bundle: &Bundle) -> Result<()> {
 /// Puts the staged metadata where the founder's server starts from, unless that was done.
 pub(super) fn install_metadata(root: &Sysroot) -> Result<()> {
     let stage = history::data_path(root, STAGING_DIR);
-    if stage.join(SAVED_FILE).try_exists()? {
-        files::rename(
-            &stage.join(SAVED_FILE),
-            &history::data_path(root, SAVED_FILE),
-        )?;
+    let staged = stage.join(SAVED_FILE);
+    if staged.try_exists()? {
+        files::rename(&staged, &history::data_path(root, SAVED_FILE))?;
     }
     files::remove_dir_all(&stage)
 }
@@ -71,7 +68,7 @@ pub(super) fn wait_for_chunks(
     members: &[ClusterPeer],
     force: bool,
 ) -> Result<Option<String>> {
-    let client = MetadataClient::at_vip(local_node.root, &local_node.site)?;
+    let client = local_node.metadata_server()?;
     // The server would wait for the chunkservers at the old addresses.
     for server in client.usage()? {
         if !server.is_connected && members.iter().all(|peer| peer.address != server.address) {

@@ -8,21 +8,20 @@ use cias_storage::moosefs::file_health::{self, FileChunk, FileSearch};
 use super::plan::RepairPlan;
 use super::ranges::{self, ByteRanges};
 use super::survey::{StorageNodes, Survey};
-use crate::common::local_node::LocalNode;
 use crate::common::request::ChunkCopy;
 
 /// Reports the differences below `paths`, and plans to drop those copies of the `distrusted` node.
 pub(super) fn plan(
-    local_node: &LocalNode,
     nodes: &StorageNodes,
     paths: &[String],
     distrusted: Option<&str>,
 ) -> Result<RepairPlan> {
+    let system = nodes.local_node.system;
     let mut suspects = Vec::new();
     let mut uncompared = BTreeSet::new();
-    let mut search = FileSearch::new(local_node.root, paths);
+    let mut search = FileSearch::new(&system.root, paths);
     while let Some(batch) = search.next_batch()? {
-        for chunk in file_health::list_chunks(local_node.system, &batch, true)? {
+        for chunk in file_health::list_chunks(system, &batch, true)? {
             if chunk.has_unknown_copy || chunk.is_missing() {
                 uncompared.insert(chunk.file);
             } else if chunk.has_different_copies && chunk.valid_on.len() > 1 {
@@ -32,9 +31,9 @@ pub(super) fn plan(
     }
 
     // A write reaches the copies one after the other, so only a difference that lasts counts.
-    let earlier = nodes.survey(local_node, &suspects)?;
-    let later = nodes.survey(local_node, &suspects)?;
-    let files = ranges::affected_files(local_node.root, &suspects)?;
+    let earlier = nodes.survey(&suspects)?;
+    let later = nodes.survey(&suspects)?;
+    let files = ranges::affected_files(&system.root, &suspects)?;
 
     let mut plan = RepairPlan::default();
     let mut differences: BTreeMap<(&String, String, bool), ByteRanges> = BTreeMap::new();

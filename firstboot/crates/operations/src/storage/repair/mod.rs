@@ -31,11 +31,14 @@ use cias_storage::moosefs::scrub_record::ScrubRecord;
 use self::participant::ORIGINALS_DIR;
 use self::plan::RepairPlan;
 use self::survey::StorageNodes;
-use crate::common::local_node::{Confirmation, LocalNode, SETTLE_TIMEOUT, confirm, refused};
+use crate::common::local_node::{Confirmation, LocalNode, confirm, refused};
 use crate::common::report::OperationReport;
 use crate::common::request;
 
 pub use self::merge::Doubt;
+
+/// How long the mount may take to answer.
+const MOUNT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Repairs the chunks without a valid copy in the files below `paths`, or in all files.
 pub fn run(
@@ -50,9 +53,9 @@ pub fn run(
     let nodes = StorageNodes::when_settled(local_node, &[])?;
 
     // Whatever `paths` says, because a chunkserver's restart affects all of its damaged copies.
-    let missing = all_missing_chunks(local_node, &nodes)?;
+    let missing = nodes.missing_chunks()?;
     let files = ranges::affected_files(local_node.root, &missing)?;
-    let survey = nodes.survey(local_node, &missing)?;
+    let survey = nodes.survey(&missing)?;
     let mut plan = plan::plan(&missing, &files, &survey, &paths, accepted)?;
     for exchange in plan.exchanges.values_mut() {
         exchange.are_copies_invalid = true;
@@ -72,7 +75,7 @@ pub fn run(
     if plan.report.lines().is_empty() {
         return Ok(OperationReport::from_steps(["no chunk lacks a valid copy"]));
     }
-    execute(local_node, &nodes, plan, &missing, confirmation)
+    execute(&nodes, plan, &missing, confirmation)
 }
 
 /// Reports valid copies that differ, and drops those of the `distrusted` node.
@@ -90,13 +93,13 @@ pub fn compare_copies(
         None => None,
     };
     let nodes = StorageNodes::when_settled(local_node, &[])?;
-    if distrusted.is_some() && !all_missing_chunks(local_node, &nodes)?.is_empty() {
+    if distrusted.is_some() && !nodes.missing_chunks()?.is_empty() {
         return Err(refused(
             "some chunks have no valid copy at all: run `cias repair` first",
         ));
     }
 
-    let plan = compare::plan(local_node, &nodes, &paths, distrusted.as_deref())?;
+    let plan = compare::plan(&nodes, &paths, distrusted.as_deref())?;
     if plan.report.lines().is_empty() {
         if distrusted.is_some() && confirmation != Confirmation::DryRun {
             files::remove(&local_node.root.path(REPAIR_MARKER))?;
@@ -105,7 +108,7 @@ pub fn compare_copies(
     }
     // With only the dropped copy among the originals, a later repair would not know to doubt it.
     let differing = plan.repaired.clone();
-    let report = execute(local_node, &nodes, plan, &differing, confirmation)?;
+    let report = execute(&nodes, plan, &differing, confirmation)?;
 
     if confirmation != Confirmation::DryRun && !differing.is_empty() {
         ScrubRecord::update(local_node.root, |record| {
@@ -150,9 +153,7 @@ fn end_warnings(
 pub(crate) fn doubts_about_copies(local_node: &LocalNode) -> Result<Vec<String>> {
     require_moosefs(local_node)?;
     let nodes = StorageNodes::when_settled(local_node, &[])?;
-    Ok(compare::plan(local_node, &nodes, &[], None)?
-        .report
-        .follow_ups)
+    Ok(compare::plan(&nodes, &[], None)?.report.follow_ups)
 }
 
 /// Protects what is left of all damaged chunks until somebody repairs them. After a chunkserver's
@@ -160,14 +161,7 @@ pub(crate) fn doubts_about_copies(local_node: &LocalNode) -> Result<Vec<String>>
 pub(crate) fn keep_originals(local_node: &LocalNode) -> Result<()> {
     require_moosefs(local_node)?;
     let nodes = StorageNodes::when_settled(local_node, &[])?;
-    nodes.keep_originals(local_node, &all_missing_chunks(local_node, &nodes)?)
-}
-
-fn all_missing_chunks(local_node: &LocalNode, nodes: &StorageNodes) -> Result<Vec<FileChunk>> {
-    if nodes.missing_count == 0 {
-        return Ok(Vec::new());
-    }
-    survey::missing_chunks(local_node.system)
+    nodes.keep_originals(&nodes.missing_chunks()?)
 }
 
 fn require_moosefs(local_node: &LocalNode) -> Result<()> {
@@ -185,12 +179,7 @@ fn require_moosefs(local_node: &LocalNode) -> Result<()> {
     let is_mounted = mounts::all(local_node.root)
         .iter()
         .any(|mount| mount.point == MOOSEFS_MOUNT_POINT);
-    if !is_mounted
-        || !mounts::is_responsive(
-            local_node.system,
-            MOOSEFS_MOUNT_POINT,
-            Duration::from_secs(30),
-        )
+    if !is_mounted || !mounts::is_responsive(local_node.system, MOOSEFS_MOUNT_POINT, MOUNT_TIMEOUT)
     {
         return Err(ErrorClass::TryLater.error(format!(
             "{MOOSEFS_MOUNT_POINT} is not mounted or does not answer: `cias doctor` shows why"
@@ -216,12 +205,12 @@ fn resolve(paths: &[PathBuf]) -> Result<Vec<String>> {
 
 /// Carries a plan out once it is confirmed. All copies of the `affected` chunks are kept.
 fn execute(
-    local_node: &LocalNode,
     nodes: &StorageNodes,
     mut plan: RepairPlan,
     affected: &[FileChunk],
     confirmation: Confirmation,
 ) -> Result<OperationReport> {
+    let local_node = nodes.local_node;
     for (node, exchange) in &plan.exchanges {
         let steps = &mut plan.report.steps;
         steps.push(format!("{node} restarts its chunkserver"));
@@ -236,7 +225,7 @@ fn execute(
         return Ok(plan.report);
     }
 
-    nodes.keep_originals(local_node, affected)?;
+    nodes.keep_originals(affected)?;
     for (node, exchange) in &plan.exchanges {
         let peer = peers::find(local_node.root, node)?;
         for recipe in &exchange.install {
@@ -244,7 +233,7 @@ fn execute(
             local_node.request(&peer, request::StageChunk(recipe.clone()))?;
         }
     }
-    nodes.wait_for_second_copies(local_node)?;
+    nodes.wait_for_second_copies()?;
     ensure!(
         current_state(local_node, &plan.repaired)? == plan.repaired,
         "the chunks have changed since the plan was made, and nothing was replaced: run the command again"
@@ -253,7 +242,7 @@ fn execute(
     unfinished_until_done(local_node.root, || {
         for (node, exchange) in plan.exchanges {
             // What was written during the last restart has only one copy.
-            nodes.wait_for_second_copies(local_node)?;
+            nodes.wait_for_second_copies()?;
             log::info!("{node} restarts its chunkserver");
             let peer = peers::find(local_node.root, &node)?;
             local_node.request(&peer, request::ExchangeChunks(exchange))?;
@@ -274,15 +263,10 @@ fn unfinished_until_done(root: &Sysroot, work: impl FnOnce() -> Result<()>) -> R
 }
 
 fn wait_until_whole(local_node: &LocalNode, repaired: &[FileChunk]) -> Result<()> {
-    local_node.wait_for(
-        "MooseFS to accept the repaired chunks",
-        SETTLE_TIMEOUT,
-        || {
-            let chunks = current_state(local_node, repaired).ok()?;
-            let is_whole = |chunk: &FileChunk| !chunk.is_missing() && !chunk.has_different_copies;
-            chunks.iter().all(is_whole).then_some(())
-        },
-    )
+    let is_whole = |chunk: &FileChunk| !chunk.is_missing() && !chunk.has_different_copies;
+    local_node.wait_until("MooseFS to accept the repaired chunks", || {
+        current_state(local_node, repaired).is_ok_and(|chunks| chunks.iter().all(is_whole))
+    })
 }
 
 /// What the metadata server now has in the places of `chunks`, which are grouped by file.
@@ -292,12 +276,9 @@ fn current_state(local_node: &LocalNode, chunks: &[FileChunk]) -> Result<Vec<Fil
         let file = std::slice::from_ref(&group[0].file);
         let all = file_health::list_chunks(local_node.system, file, group[0].has_different_copies)?;
         let by_index: BTreeMap<_, _> = all.iter().map(|chunk| (chunk.index, chunk)).collect();
-        current.extend(
-            group
-                .iter()
-                .filter_map(|chunk| by_index.get(&chunk.index).copied())
-                .cloned(),
-        );
+        for chunk in group {
+            current.extend(by_index.get(&chunk.index).copied().cloned());
+        }
     }
     Ok(current)
 }

@@ -68,10 +68,8 @@ fn list_disks(local_node: &LocalNode, ids: &BTreeSet<u64>) -> Result<ChunkInvent
             let (root, disk, ids) = (root.clone(), disk.clone(), ids.clone());
             let node = local_node.identity.name.clone();
             move || {
-                anyhow::Ok((
-                    list_copies(&root, &node, &disk, &ids)?,
-                    statvfs(&root.path(&disk))?,
-                ))
+                let copies = list_copies(&root, &node, &disk, &ids)?;
+                anyhow::Ok((copies, statvfs(&root.path(&disk))?))
             }
         };
         let is_mounted = mounts::all(root).iter().any(|mount| mount.point == disk);

@@ -155,11 +155,7 @@ impl RepairPlan {
             disk: disk.path.clone(),
             sources,
         };
-        self.exchanges
-            .entry(disk.node.clone())
-            .or_default()
-            .install
-            .push(recipe);
+        self.exchange_of(&disk.node).install.push(recipe);
         for copy in copies.iter().filter(|copy| copy.is_movable()) {
             self.set_aside(copy);
         }
@@ -167,11 +163,12 @@ impl RepairPlan {
     }
 
     pub(super) fn set_aside(&mut self, copy: &ChunkCopy) {
-        let exchange = self
-            .exchanges
-            .entry(copy.location.node.clone())
-            .or_default();
+        let exchange = self.exchange_of(&copy.location.node);
         exchange.set_aside.push(copy.location.clone());
+    }
+
+    fn exchange_of(&mut self, node: &str) -> &mut ChunkExchange {
+        self.exchanges.entry(node.to_owned()).or_default()
     }
 
     /// Writes the report. Fails if the plan settles for doubtful data while better data may exist.

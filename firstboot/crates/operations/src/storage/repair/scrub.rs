@@ -8,10 +8,7 @@ use anyhow::{Context, Result};
 use cias_host::system::{Sysroot, System};
 use cias_host::{clock, logging, text};
 use cias_platform::cluster::liveness;
-use cias_state::journal;
-use cias_state::role::MasterRole;
 use cias_status_page::format::count_of;
-use cias_storage::moosefs::chunks::MetadataClient;
 use cias_storage::moosefs::file_health::{self, FileChunk, FileSearch};
 use cias_storage::moosefs::scrub_record::{COPIES_DIFFERED, DifferingCopies, ScrubRecord};
 use cias_storage::moosefs::{detect, mount_point, old_mount, protocol};
@@ -114,8 +111,7 @@ pub(crate) fn run(
 /// Why this node cannot scrub now.
 fn obstacle(local_node: &LocalNode) -> Result<Option<&'static str>> {
     let root = local_node.root;
-    let role = journal::read(root)?.and_then(|journal| journal.role);
-    if !MasterRole::of(root, role).is_master() {
+    if !local_node.is_master()? {
         return Ok(Some("the Master scrubs for all nodes"));
     }
     // To an unpatched chunkserver, a request for checksums counts as a test of the chunk for decay.
@@ -130,7 +126,7 @@ fn obstacle(local_node: &LocalNode) -> Result<Option<&'static str>> {
         return Ok(Some("the scrub waits for quorum"));
     }
 
-    let server = MetadataClient::at_vip(root, &local_node.site)?;
+    let server = local_node.metadata_server()?;
     let are_connected = server
         .usage()
         .is_ok_and(|servers| servers.iter().all(|it| it.is_connected));

@@ -93,10 +93,7 @@ fn lock_in_maintenance(local_node: &LocalNode) -> Result<[Flock<File>; 2]> {
         cias_hooks::lock(local_node.root)?,
     ];
     let name = &local_node.identity.name;
-    if !local_node
-        .root
-        .try_exists(&peers::maintenance_marker(name))?
-    {
+    if !peers::is_in_maintenance(local_node.root, name)? {
         return Err(refused(format!("{name} is no longer in maintenance")));
     }
     Ok(locks)
@@ -156,13 +153,9 @@ fn evacuate(
 
 /// Refuses if a node other than the `exception` is in maintenance. It may be powered off at any time.
 pub(super) fn require_in_service(members: &[ClusterPeer], exception: Option<&str>) -> Result<()> {
-    for ClusterPeer {
-        name,
-        in_maintenance,
-        ..
-    } in members
-    {
-        if *in_maintenance && exception != Some(name.as_str()) {
+    for peer in members {
+        let name = &peer.name;
+        if peer.in_maintenance && exception != Some(name.as_str()) {
             return Err(refused(format!(
                 "{name} is in maintenance: end that with `cias maintenance off {name}`"
             )));

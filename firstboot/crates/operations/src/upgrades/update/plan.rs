@@ -10,7 +10,7 @@ use cias_platform::apt::PackageChange;
 use cias_state::update::UpdateRecord;
 
 use super::participant::require_in_service;
-use super::rollout::UpdatedCluster;
+use super::rollout::{FOR_UPDATE, UpdatedCluster};
 use crate::common::local_node::LocalNode;
 use crate::common::report::OperationReport;
 use crate::common::request::{self, EvacuationOptions, StopConsent, UpdateStep};
@@ -79,15 +79,13 @@ pub(super) fn make(
     let mut plan = OperationReport::default();
     for SurveyedNode { peer, mut work, .. } in nodes {
         let name = &peer.name;
-        let options = EvacuationOptions {
-            consent: if stops_guests {
-                StopConsent::AnyGuest
-            } else {
-                StopConsent::OfUpdate
-            },
+        let mut options = EvacuationOptions {
             ignores_qemu: !record.remaining.is_empty(),
-            stays_up: false,
+            ..FOR_UPDATE
         };
+        if stops_guests {
+            options.consent = StopConsent::AnyGuest;
+        }
         if stops_guests && (peer.in_maintenance || !work.is_empty()) {
             record
                 .stoppable_guests
