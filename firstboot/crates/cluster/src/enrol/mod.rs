@@ -123,6 +123,24 @@ mod tests {
     }
 
     #[test]
+    fn an_unreadable_record_of_the_given_files_is_an_error_and_stays() {
+        const RECORD: &str = "/var/lib/cias/given-site.json";
+        let damaged = format!("{RECORD} = [\"/root/site\n");
+        let unreadable = format!("{RECORD}/\n");
+        for record in [damaged, unreadable] {
+            let tree = Tree::from_text(&record);
+            let fake = Fake::default();
+            let error = remove_join_key(&fake.on(tree.root())).expect_err(&record);
+            let message = format!("{error:#}");
+            assert!(
+                message.contains(&format!("then remove {RECORD} and run `cias run`")),
+                "{message}"
+            );
+            assert!(tree.root().exists(RECORD));
+        }
+    }
+
+    #[test]
     fn a_site_file_that_is_no_text_is_left_and_named() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("site.toml");

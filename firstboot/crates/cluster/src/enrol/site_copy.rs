@@ -11,14 +11,14 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result};
 use cias_host::files;
 use cias_host::system::{Sysroot, System};
-use cias_platform::json_file::{JsonFile, Lenient};
+use cias_platform::json_file::{JsonFile, Strict};
 use cias_site::decode::{DecodedText, ENCODING_ADVICE, decode};
 use cias_site::installed;
 use cias_site::keys::REMOVED_JOIN_KEY;
 use toml_edit::{DocumentMut, Item};
 
 /// A JSON list of the files from which the key is to be removed.
-static GIVEN_FILES_RECORD: JsonFile<Vec<PathBuf>, Lenient> =
+static GIVEN_FILES_RECORD: JsonFile<Vec<PathBuf>, Strict> =
     JsonFile::local("/var/lib/cias/given-site.json", 0o600);
 
 /// The given site files that hold the join key.
@@ -63,22 +63,27 @@ impl GivenSiteFiles {
         GIVEN_FILES_RECORD.write(root, &self.local)
     }
 
-    /// What [`GivenSiteFiles::record`] has recorded.
-    pub fn recorded(root: &Sysroot) -> Self {
-        Self {
-            local: GIVEN_FILES_RECORD.read_or_default(root),
+    /// What [`GivenSiteFiles::record`] has recorded. An unreadable record is an error, because
+    /// nothing else knows which files still hold the key.
+    pub fn recorded(root: &Sysroot) -> Result<Self> {
+        let local = GIVEN_FILES_RECORD.read_or_default(root).with_context(|| {
+            format!(
+                "the site file that `cias setup` was given may still hold the join key: take that \
+                 file and its secrets file off this node, then remove {GIVEN_FILES_RECORD} and run `cias run`"
+            )
+        })?;
+        Ok(Self {
+            local,
             external: Vec::new(),
-        }
+        })
     }
 }
 
-/// Removes the key from the recorded files. A failure is logged, and does not stop the join.
+/// Removes the key from the recorded files. One that cannot be changed is named in the log, and does
+/// not stop the join.
 pub(super) fn remove_key_from_recorded_files(system: &System) -> Result<()> {
-    for path in GivenSiteFiles::recorded(&system.root)
-        .local
-        .into_iter()
-        .filter(|path| path.exists())
-    {
+    let recorded = GivenSiteFiles::recorded(&system.root)?;
+    for path in recorded.local.into_iter().filter(|path| path.exists()) {
         let is_plain = std::fs::symlink_metadata(&path).is_ok_and(|file| file.is_file());
         let removed = if is_plain {
             remove_key_from_file(&path)

@@ -64,7 +64,7 @@ pub fn setup(request: &SetupRequest) -> Result<()> {
 
     let given = if is_setup_in_progress(&state) {
         priority::require_unchanged(root, request.priority)?;
-        let given = GivenSiteFiles::recorded(root);
+        let given = GivenSiteFiles::recorded(root)?;
         if request.keep_file {
             GivenSiteFiles::default().record(root)?;
         }

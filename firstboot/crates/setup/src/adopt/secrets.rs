@@ -36,7 +36,9 @@ pub(crate) fn describe_plan(given: &GivenSiteFiles, keep_file: bool) -> String {
 
 /// One sentence for each given file, saying which secrets it still holds after the setup.
 pub(crate) fn remaining_secrets(root: &Sysroot, given: &GivenSiteFiles) -> Vec<String> {
-    let is_redaction_pending = !GivenSiteFiles::recorded(root).local.is_empty();
+    // Nothing removes the key while the record is unreadable, so the administrator is told to.
+    let is_redaction_pending =
+        GivenSiteFiles::recorded(root).is_ok_and(|recorded| !recorded.local.is_empty());
     let existing = given
         .local
         .iter()
