@@ -21,15 +21,13 @@ use super::schedule::{
 };
 use crate::definitions::config::{LOCAL_BACKUP_STORAGE, is_same_value};
 use crate::definitions::record::AppliedRecord;
+use crate::migrations::{self, is_new_default_schedule};
 
-pub(super) const GUESTS_JOB: &str = "cias-guests";
+pub(crate) const GUESTS_JOB: &str = "cias-guests";
 pub(super) const GATEWAY_JOB: &str = "cias-gateway";
 
 /// The days of cron, from 1 to 7, as a calendar event names them.
 const DAY_NAMES: [&str; 7] = ["mon", "tue", "wed", "thu", "fri", "sat", "sun"];
-
-/// The default of `backup.guests` up to 0.5.0, and since. An upgrade makes this change unasked.
-const DEFAULT_SCHEDULES: [&str; 2] = ["0 2 * * 7", "0 4 * * 7"];
 
 /// The record has a limit that the site file does not name under this prefix.
 /// ONLY-FOR-0.5.0: writing the prefix. Without it, that release would take the limit off the job, as
@@ -80,12 +78,7 @@ pub(crate) struct JobPlan {
 }
 
 impl JobPlan {
-    /// `was_set_up` tells whether a cluster without a record has had its jobs before.
-    pub(crate) fn read(
-        root: &Sysroot,
-        settings: &ScheduleSettings,
-        was_set_up: impl FnOnce() -> Result<bool>,
-    ) -> Result<Self> {
+    pub(crate) fn read(root: &Sysroot, settings: &ScheduleSettings) -> Result<Self> {
         if storage::of(root).has_job_ids() {
             return Self::with_ids(root, settings);
         }
@@ -96,12 +89,7 @@ impl JobPlan {
         };
         let wanted = schedule::wanted_lines(settings);
         let record = AppliedRecord::read(root, APPLIED_JOBS_FILE, || {
-            let mut applied = read_table()?.infer_applied(settings);
-            // The gateway VM's job may be missing only because the VM is new.
-            if !applied.contains_key(GUESTS_JOB) && was_set_up()? {
-                applied.insert(GUESTS_JOB.to_owned(), wanted[GUESTS_JOB].clone());
-            }
-            Ok(applied)
+            migrations::infer_applied_jobs(root, &read_table()?, settings)
         })?;
 
         let mut table = read_table()?;
@@ -272,7 +260,7 @@ pub(super) fn wanted_jobs(
 }
 
 /// Turns the site file's `MINUTE HOUR * * DAYS` into a calendar event such as `mon,thu 02:00`.
-fn calendar_event(time: &str) -> String {
+pub(crate) fn calendar_event(time: &str) -> String {
     let [minute, hour, _, _, days] = time.split(' ').collect::<Vec<_>>()[..] else {
         return time.to_owned();
     };
@@ -348,15 +336,6 @@ pub(super) fn plan_job(
     (!changes.is_empty()).then_some(JobAction::Set(id, changes))
 }
 
-fn is_new_default_schedule(applied: &JobOptions, wanted: &JobOptions) -> bool {
-    let has_schedule = |job: &JobOptions, time: &str| {
-        job.get("schedule")
-            .is_some_and(|it| it == time || *it == calendar_event(time))
-    };
-    let [old, new] = DEFAULT_SCHEDULES;
-    has_schedule(applied, old) && has_schedule(wanted, new)
-}
-
 /// The storage of a wanted or applied job, if it comes from `backup.storage`.
 fn site_storage(job: &JobOptions) -> Option<&String> {
     let shared = BackupStorages::SHARED;
@@ -391,7 +370,7 @@ pub(crate) fn wants_local_job(root: &Sysroot, jobs: &[(String, JobOptions)]) -> 
 }
 
 /// Whether two jobs select their guests in the same way, and write to the same storage.
-pub(super) fn has_same_scope(one: &JobOptions, other: &JobOptions) -> bool {
+pub(crate) fn has_same_scope(one: &JobOptions, other: &JobOptions) -> bool {
     ["all", "vmid", "node", "storage"]
         .into_iter()
         .all(|name| one.get(name) == other.get(name))

@@ -15,6 +15,7 @@ use cias_site::BackupConfig;
 
 use super::jobs::{self, GATEWAY_JOB, GUESTS_JOB, JobAction, has_same_scope};
 use crate::definitions::config::LOCAL_BACKUP_STORAGE;
+use crate::migrations::{self, LATER_OPTIONS};
 
 /// The storages to which the two jobs write.
 #[derive(Clone, Copy, Debug)]
@@ -88,9 +89,6 @@ const OPTION_ORDER: [&str; 10] = [
     "schedule", "vmid", "quiet", "mode", "compress", "all", "exclude", "storage", "maxfiles",
     "mailto",
 ];
-
-/// The options that the lines of earlier releases may lack.
-const LATER_OPTIONS: [&str; 2] = ["mailto", "maxfiles"];
 
 /// The options of a vzdump line, in their order. `schedule` holds cron's five time fields, and
 /// `vmid` every word that belongs to no option.
@@ -174,13 +172,13 @@ impl Crontab {
     }
 
     /// Each job with the index of its line.
-    fn jobs(&self) -> impl Iterator<Item = (usize, JobOptions)> {
+    pub(crate) fn jobs(&self) -> impl Iterator<Item = (usize, JobOptions)> {
         let lines = self.0.iter().enumerate();
         lines.filter_map(|(index, line)| Some((index, job_options(line)?)))
     }
 
     /// The line that has the scope of one of these `versions` of a job, and differs least from it.
-    fn find(&self, versions: &[&JobOptions]) -> Option<(usize, JobOptions)> {
+    pub(crate) fn find(&self, versions: &[&JobOptions]) -> Option<(usize, JobOptions)> {
         let distance = |job: &JobOptions| {
             let in_scope = versions.iter().filter(|ours| has_same_scope(job, ours));
             in_scope.map(|ours| differences(job, ours).len()).min()
@@ -188,30 +186,6 @@ impl Crontab {
         self.jobs()
             .filter(|(_, job)| distance(job).is_some())
             .min_by_key(|(_, job)| distance(job))
-    }
-
-    /// What a release that kept no record has applied, as far as its lines show. They may lack the
-    /// [`LATER_OPTIONS`], and treat VM 100 as the gateway in every site.
-    pub(crate) fn infer_applied(&self, settings: &ScheduleSettings) -> BackupJobs {
-        let mut applied = BackupJobs::new();
-        for (id, mut job) in wanted_lines(settings) {
-            let local = with_option(&job, "storage", LOCAL_BACKUP_STORAGE);
-            let Some((_, found)) = self.find(&[&job, &local]) else {
-                continue;
-            };
-
-            if has_same_scope(&found, &local) {
-                job = local;
-            }
-            if found.get("exclude") == Some(&GATEWAY_VM_ID.to_string()) {
-                job = with_option(&job, "exclude", &GATEWAY_VM_ID.to_string());
-            }
-            job.retain(|name, _| {
-                found.contains_key(name) || !LATER_OPTIONS.contains(&name.as_str())
-            });
-            applied.insert(id, job);
-        }
-        applied
     }
 
     /// Carries out what has changed in the `settings` since they were `applied`.
@@ -245,8 +219,8 @@ impl Crontab {
         self.0.push(job.line());
     }
 
-    /// Removes our unedited line for a gateway VM that does not exist, and the second line for all
-    /// guests that release 0.1.0 has added in a site without one.
+    /// Removes our unedited line for a gateway VM that does not exist, and a second line for all
+    /// guests in a site without one.
     fn remove_obsolete_lines(&mut self, applied: &BackupJobs, settings: &ScheduleSettings) {
         if settings.gateway == GatewayPresence::Present {
             return;
@@ -270,8 +244,7 @@ impl Crontab {
         if settings.gateway == GatewayPresence::None && stays_excluded {
             return;
         }
-        if settings.gateway == GatewayPresence::None && self.jobs().any(|(_, job)| job == *for_all)
-        {
+        if migrations::may_have_second_guests_line(self, settings) {
             obsolete.push(&with_gateway[GUESTS_JOB]);
         }
 
@@ -288,15 +261,9 @@ impl Crontab {
     }
 }
 
-pub(super) fn wanted_lines(settings: &ScheduleSettings) -> BackupJobs {
+pub(crate) fn wanted_lines(settings: &ScheduleSettings) -> BackupJobs {
     let count = settings.backup.kept_count().map(|count| count.to_string());
     jobs::wanted_jobs(&Pve3Storages, settings, str::to_owned, "gzip", count)
-}
-
-fn with_option(job: &JobOptions, name: &str, value: &str) -> JobOptions {
-    let mut job = job.clone();
-    job.insert(name.to_owned(), value.to_owned());
-    job
 }
 
 /// The names of the options in which two jobs differ.

@@ -46,7 +46,7 @@ pub struct WantedStorage {
 
 impl WantedStorage {
     /// The properties whose changes are followed.
-    fn as_applied(&self) -> AppliedProperties {
+    pub(crate) fn as_applied(&self) -> AppliedProperties {
         let all = self.fixed.iter().chain(&self.changeable);
         all.map(|(name, value)| ((*name).to_owned(), value.clone()))
             .collect()
@@ -72,36 +72,12 @@ pub struct AppliedStorages {
 }
 
 impl AppliedStorages {
-    /// What a release that kept no record has applied. A missing storage counts as deleted only in
-    /// a cluster that `was_set_up`, and never if it is a NAS, which may be new in the site file.
-    pub(super) fn infer(
-        found: &BTreeMap<String, Storage>,
-        wanted: &[WantedStorage],
-        was_set_up: bool,
-        has_gateway: bool,
-    ) -> Self {
-        let is_applied = |wanted: &&WantedStorage| match found.get(&wanted.id) {
-            Some(storage) => {
-                (was_set_up || wanted.kind == NFS_TYPE) && fixed_mismatch(storage, wanted).is_none()
-            }
-            None => was_set_up && wanted.kind != NFS_TYPE,
-        };
-        let applied = wanted.iter().filter(is_applied);
-        Self {
-            storages: applied
-                .map(|wanted| (wanted.id.clone(), wanted.as_applied()))
-                .collect(),
-            has_gateway,
-            ..Self::default()
-        }
-    }
-
     pub(super) fn forget(&mut self, id: &str) {
         self.storages.remove(id);
     }
 
     /// A site that gets a gateway VM needs the storages for its disk and its backups again.
-    pub(super) fn with_gateway(mut self, has_gateway: bool) -> Self {
+    pub(crate) fn with_gateway(mut self, has_gateway: bool) -> Self {
         if has_gateway && !self.has_gateway {
             for id in [
                 LOCAL_STORAGE,
@@ -441,7 +417,7 @@ pub(crate) fn disabled_nas_warnings(found: &BTreeMap<String, Storage>, site: &Si
 }
 
 /// A warning if the type or a fixed property of `storage` is not as wanted.
-fn fixed_mismatch(storage: &Storage, wanted: &WantedStorage) -> Option<String> {
+pub(crate) fn fixed_mismatch(storage: &Storage, wanted: &WantedStorage) -> Option<String> {
     let id = &wanted.id;
     let remedy = "it is left alone; `pvesm remove` takes it away without any data, and then `cias run` defines it";
     if storage.kind != wanted.kind {

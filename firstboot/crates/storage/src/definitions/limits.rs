@@ -6,12 +6,20 @@
 
 use std::collections::BTreeMap;
 
+use anyhow::Result;
+use cias_cluster::{peers, remote};
+use cias_host::system::System;
 use cias_platform::backup_jobs::JobOptions;
-use cias_platform::storage::{KEEP_ALL, Storage, StorageApi};
+use cias_platform::storage::{self, KEEP_ALL, Storage, StorageApi};
+use cias_state::journal;
 use serde::{Deserialize, Serialize};
 
-use super::config::{LOCAL_BACKUP_STORAGE, StorageAction, is_same_value};
+use super::config::{StorageAction, is_same_value};
 use crate::backup::schedule::BackupStorages;
+use crate::migrations;
+
+/// This node's defaults for backups.
+pub(super) const VZDUMP_CONF: &str = "/etc/vzdump.conf";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -33,22 +41,43 @@ fn default_count(id: &str) -> u32 {
     }
 }
 
-/// The limit that releases up to 0.5.0 gave to the storage `id`, if it is one of ours.
-fn released_limit(api: &dyn StorageApi, id: &str) -> Option<String> {
-    if id == BackupStorages::SHARED.gateway {
-        Some(api.retention(5))
-    } else if [BackupStorages::SHARED.guests, LOCAL_BACKUP_STORAGE].contains(&id) {
-        Some(api.retention(1))
-    } else {
-        None
-    }
-}
-
 /// The limit that a node with this `vzdump_conf` applies to a storage that has none of its own.
 pub(super) fn of_node(api: &dyn StorageApi, vzdump_conf: &str) -> Option<String> {
     vzdump_conf.lines().rev().find_map(|line| {
         let value = line.strip_prefix(api.retention_property())?;
         Some(value.strip_prefix(':')?.trim().to_owned())
+    })
+}
+
+/// What the other nodes say about the limit in their `vzdump.conf`.
+pub(super) enum NodeLimits {
+    NoneHasOne,
+    SomeHaveOne,
+    /// These nodes do not answer or cannot read the file, and the others have no limit.
+    Unknown(Vec<String>),
+}
+
+pub(super) fn ask_other_nodes(system: &System) -> Result<NodeLimits> {
+    let root = &system.root;
+    let print = format!("test ! -e {VZDUMP_CONF} || cat {VZDUMP_CONF}");
+    let mut silent = Vec::new();
+    for peer in peers::all(root)? {
+        if peer.name == journal::read_identity(root)?.name {
+            continue;
+        }
+        let ask = remote::ssh_command(system, &peer)?.arg(&print);
+        match system.runner.run(&ask) {
+            Ok(answer) if of_node(storage::of(root), &answer.stdout).is_some() => {
+                return Ok(NodeLimits::SomeHaveOne);
+            }
+            Ok(_) => {}
+            Err(_) => silent.push(peer.name),
+        }
+    }
+    Ok(if silent.is_empty() {
+        NodeLimits::NoneHasOne
+    } else {
+        NodeLimits::Unknown(silent)
     })
 }
 
@@ -88,14 +117,14 @@ pub(super) struct LimitHistory<'a> {
     pub raised_to: Option<&'a String>,
     /// The storage is not in the record yet.
     pub is_new: bool,
-    /// Its jobs have our default limit. Only that shows the owner after a Master of release 0.5.0
-    /// has written the record.
+    /// Its jobs have our default limit. Only that shows the owner after an older Master has
+    /// written the record without the owners.
     pub has_default_jobs: bool,
 }
 
 impl LimitHistory<'_> {
     pub(super) fn owner(&self, api: &dyn StorageApi) -> LimitOwner {
-        let released = released_limit(api, self.id);
+        let released = migrations::released_limit(api, self.id);
         let keeps_all = is_same_value(self.limit, &api.retention(KEEP_ALL));
         if released.is_some() && keeps_all && (self.is_new || self.has_default_jobs) {
             return LimitOwner::Jobs;

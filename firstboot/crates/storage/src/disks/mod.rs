@@ -51,12 +51,11 @@ use self::errors::ErrorTask;
 use self::fstab::Fstab;
 use self::ownership::DiskOwnership;
 use self::record::DiskRecord;
-use crate::moosefs::rival::configured_disks;
-use crate::zfs_root;
+use crate::{migrations, zfs_root};
 
 pub(crate) use claims::is_same_device;
 
-const STEP_NAME: &str = "bring up the data disks";
+pub(crate) const STEP_NAME: &str = "bring up the data disks";
 
 /// Lists the disks being formatted. After a power cut they are neither blank nor ours.
 const UNFINISHED_FORMATS_FILE: &str = "/var/lib/cias/formatting.json";
@@ -345,18 +344,10 @@ pub(crate) fn describe_contents(disk: &Disk) -> String {
     found.join(", ")
 }
 
-/// Whether this server has never got past this step. Earlier releases did not record that, but
-/// their journal or the chunkserver's configuration shows it.
+/// Whether this server has never got past this step.
 fn is_first_setup(root: &Sysroot) -> Result<bool> {
-    if DiskRecord::read(root)?.is_first_setup_over || !configured_disks(root).is_empty() {
-        return Ok(false);
-    }
-    let state = journal::read(root)?.unwrap_or_default();
-    let provision = state.stage(journal::PROVISION_STAGE);
-    let steps = provision.iter().flat_map(|stage| &stage.steps);
-    // This step's own entry is not done while it works on a later disk.
-    let mut from_here = steps.skip_while(|step| step.name != STEP_NAME);
-    Ok(!from_here.any(|step| step.progress.is_done()))
+    let is_over = DiskRecord::read(root)?.is_first_setup_over;
+    Ok(!is_over && !migrations::has_passed_disk_step(root)?)
 }
 
 /// The only disks that may be formatted, while the first setup after `cias setup` lasts.

@@ -39,7 +39,7 @@ fn updated(text: &str, old: Option<SiteKeys>, new: SiteKeys) -> String {
         let mut table = Crontab::parse(Some(text));
         let applied = match old {
             Some(old) => with_settings(old, wanted_lines),
-            None => table.infer_applied(settings),
+            None => migrations::applied_lines(&table, settings),
         };
         table.update(&applied, settings);
         let result = table.text();
