@@ -61,9 +61,8 @@ pub fn eligibility(
         });
     }
 
-    let of_entry = site
-        .matching_entry(hardware)?
-        .and_then(|entry| entry.priority);
+    let entry = site.matching_entry(hardware)?;
+    let of_entry = entry.and_then(|entry| entry.priority);
     let configured = of_entry.or(own_priority).or(site.role.priority);
     let automatic = minimum::automatic_priorities(&site.role, shortfalls.len());
     let priority = configured.unwrap_or(*automatic.end());
@@ -79,7 +78,7 @@ pub fn eligibility(
             "role.founder in /etc/cias/site.toml pins the server with {pin}: power that one on"
         ));
     }
-    if !site.has_address_for_founder(site.matching_entry(hardware)?) {
+    if !site.has_address_for_founder(entry) {
         obstacles.push(
             "the entries of other servers use up nodes.addresses: raise the end of the range"
                 .to_owned(),

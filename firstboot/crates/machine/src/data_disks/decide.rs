@@ -108,8 +108,6 @@ impl DataDiskPolicy {
 
     /// The first field of the fstab line that uses the disk or one of its partitions, if any.
     fn fstab_entry_for(&self, disk: &Disk) -> Option<&String> {
-        let parts = disk.partitions.iter().map(|part| part.path.as_path());
-        let paths: Vec<&Path> = parts.chain([disk.path.as_path()]).collect();
         let same = |mine: &Option<String>, wanted: &str| {
             mine.as_deref()
                 .is_some_and(|mine| mine.eq_ignore_ascii_case(wanted))
@@ -121,7 +119,7 @@ impl DataDiskPolicy {
                 Some(("LABEL", label)) => disk
                     .signatures()
                     .any(|found| found.label.as_deref() == Some(label)),
-                _ => paths.contains(&Path::new(field)),
+                _ => disk.device_paths().any(|path| path == Path::new(field)),
             })
     }
 

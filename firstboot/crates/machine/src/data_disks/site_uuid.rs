@@ -4,6 +4,7 @@
 //! second half is a hash of it that is keyed with the site's key.
 
 use anyhow::Result;
+use cias_host::hex;
 use cias_site::region::keyed_hash;
 
 use crate::facts::signatures::format_uuid;
@@ -31,13 +32,8 @@ pub fn pool_comment(key: &str, server_id: &str) -> Result<String> {
 
 /// Whether `candidate` was made by [`new_site_uuid`] with this key.
 pub fn is_site_uuid(key: &str, candidate: &str) -> bool {
-    let digits: Vec<char> = candidate.chars().filter(|c| *c != '-').collect();
-    let bytes: Option<Vec<u8>> = digits
-        .chunks(2)
-        .map(|pair| u8::from_str_radix(&pair.iter().collect::<String>(), 16).ok())
-        .collect();
-    let random =
-        bytes.and_then(|bytes| <[u8; HALF_UUID_LEN]>::try_from(bytes.get(..HALF_UUID_LEN)?).ok());
+    let bytes = hex::decode::<16>(&candidate.replace('-', ""));
+    let random = bytes.and_then(|bytes| bytes.first_chunk().copied());
     random.is_some_and(|random| new_site_uuid(key, random).is_ok_and(|wanted| wanted == candidate))
 }
 

@@ -170,14 +170,8 @@ fn pci_path(root: &Sysroot, device: &str) -> Option<String> {
     let target = std::fs::canonicalize(&link)
         .or_else(|_| std::fs::read_link(&link))
         .ok()?;
-    let parts = target
-        .components()
-        .rev()
-        .filter_map(|part| part.as_os_str().to_str());
-    parts
-        .into_iter()
-        .find(|part| is_pci_path(part))
-        .map(ToOwned::to_owned)
+    let mut parts = target.iter().filter_map(|part| part.to_str());
+    parts.rfind(|part| is_pci_path(part)).map(ToOwned::to_owned)
 }
 
 /// `eth10` comes after `eth9`, and `enp10s0` after `enp9s0`.

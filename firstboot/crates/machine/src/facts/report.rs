@@ -3,11 +3,11 @@
 use anyhow::Result;
 use cias_host::runner::Runner;
 use cias_host::system::Sysroot;
-use cias_host::text::write_line;
+use cias_host::text;
 use serde::{Deserialize, Serialize};
 
 use super::disks::Disk;
-use super::{ServerFacts, minimum};
+use super::{Nic, ServerFacts, minimum};
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct FactsReport {
@@ -32,95 +32,63 @@ impl FactsReport {
 
     /// The report as text for a person.
     pub fn to_text(&self) -> String {
-        let mut text = String::new();
         let hardware = &self.facts.hardware;
-        let or_unknown = |value: &Option<String>| value.clone().unwrap_or_else(|| "unknown".into());
+        let (vendor, product) = (or_unknown(&hardware.vendor), or_unknown(&hardware.product));
+        let cpu = format!("{} x {}", hardware.cpus, or_unknown(&hardware.cpu));
+        let no_watchdog = "none; the election daemon loads softdog";
+        let watchdog = hardware.watchdog.as_deref().unwrap_or(no_watchdog);
 
-        for (key, value) in [
-            (
-                "machine",
-                format!(
-                    "{} {}",
-                    or_unknown(&hardware.vendor),
-                    or_unknown(&hardware.product)
-                ),
-            ),
-            ("serial", or_unknown(&hardware.serial)),
-            (
-                "cpu",
-                format!("{} x {}", hardware.cpus, or_unknown(&hardware.cpu)),
-            ),
-            ("virtualisation", or_unknown(&hardware.virtualisation)),
-            ("memory", format!("{} MiB", hardware.memory >> 20)),
-            ("kernel", or_unknown(&hardware.kernel)),
-            (
-                "watchdog",
-                hardware
-                    .watchdog
-                    .clone()
-                    .unwrap_or_else(|| "none; the election daemon loads softdog".into()),
-            ),
-            ("proxmox ve", or_unknown(&hardware.pve_version)),
-        ] {
-            push_line(&mut text, format_args!("{key:15} {value}"));
-        }
-
-        for nic in &self.facts.nics {
-            let link = match (nic.carrier, nic.speed) {
-                (Some(true), Some(speed)) => format!("link {speed} Mbit/s"),
-                (Some(true), None) => "link".into(),
-                (Some(false), _) => "no link".into(),
-                (None, _) => "down".into(),
-            };
-            let pci_path = nic
-                .path
-                .as_ref()
-                .map_or(String::new(), |path| format!(" {path}"));
-            let other_names = if nic.other_names.is_empty() {
-                String::new()
-            } else {
-                format!("; also called {}", nic.other_names.join(", "))
-            };
-            let unused = nic
-                .unused_reason
-                .as_ref()
-                .map_or(String::new(), |why| format!("; not used: {why}"));
-            push_line(
-                &mut text,
-                format_args!(
-                    "{:15} {} {}{pci_path} {link}{other_names}{unused}",
-                    nic.name,
-                    nic.mac,
-                    or_unknown(&nic.driver)
-                ),
-            );
-        }
-
-        for disk in &self.disks {
-            let gib = disk.size >> 30;
-            let model = or_unknown(&disk.model);
-            let serial = or_unknown(&disk.serial);
-            let role = if disk.system { " system" } else { "" };
-            push_line(
-                &mut text,
-                format_args!(
-                    "{:15} {gib} GiB {model} {serial}{role}",
-                    disk.path.display()
-                ),
-            );
-        }
-
+        let mut lines = vec![
+            row("machine", &format!("{vendor} {product}")),
+            row("serial", or_unknown(&hardware.serial)),
+            row("cpu", &cpu),
+            row("virtualisation", or_unknown(&hardware.virtualisation)),
+            row("memory", &format!("{} MiB", hardware.memory >> 20)),
+            row("kernel", or_unknown(&hardware.kernel)),
+            row("watchdog", watchdog),
+            row("proxmox ve", or_unknown(&hardware.pve_version)),
+        ];
+        lines.extend(self.facts.nics.iter().map(nic_row));
+        lines.extend(self.disks.iter().map(disk_row));
         for shortfall in &self.below_minimum {
-            push_line(
-                &mut text,
-                format_args!("below the minimum of a Master: {shortfall}"),
-            );
+            lines.push(format!("below the minimum of a Master: {shortfall}"));
         }
-        text
+        lines.iter().map(|line| text::line(line) + "\n").collect()
     }
 }
 
-fn push_line(text: &mut String, more: std::fmt::Arguments) {
-    // Writing to a string cannot fail.
-    let _ = write_line(text, more);
+fn row(key: &str, value: &str) -> String {
+    format!("{key:15} {value}")
+}
+
+#[expect(clippy::ref_option, reason = "each caller has such a field")]
+fn or_unknown(value: &Option<String>) -> &str {
+    value.as_deref().unwrap_or("unknown")
+}
+
+fn nic_row(nic: &Nic) -> String {
+    let mut words = vec![nic.mac.clone(), or_unknown(&nic.driver).to_owned()];
+    words.extend(nic.path.clone());
+    words.push(match (nic.carrier, nic.speed) {
+        (Some(true), Some(speed)) => format!("link {speed} Mbit/s"),
+        (Some(true), None) => "link".into(),
+        (Some(false), _) => "no link".into(),
+        (None, _) => "down".into(),
+    });
+
+    let mut parts = vec![words.join(" ")];
+    if !nic.other_names.is_empty() {
+        parts.push(format!("also called {}", nic.other_names.join(", ")));
+    }
+    if let Some(why) = &nic.unused_reason {
+        parts.push(format!("not used: {why}"));
+    }
+    row(&nic.name, &parts.join("; "))
+}
+
+fn disk_row(disk: &Disk) -> String {
+    let (model, serial) = (or_unknown(&disk.model), or_unknown(&disk.serial));
+    let role = if disk.system { " system" } else { "" };
+    let value = format!("{} GiB {model} {serial}{role}", disk.size >> 30);
+    row(&disk.path.to_string_lossy(), &value)
 }

@@ -19,10 +19,8 @@ const BOOT_LOADERS: [&str; 3] = [
 
 /// The first partition of `disk` with a FAT file system.
 pub(super) fn find_partition(disk: &Disk) -> Option<&Partition> {
-    disk.partitions.iter().find(|partition| {
-        let found = partition.contents.signatures();
-        found.iter().any(|found| found.kind == SignatureKind::Vfat)
-    })
+    let has_fat = |partition: &&Partition| partition.contents.has(SignatureKind::Vfat);
+    disk.partitions.iter().find(has_fat)
 }
 
 /// The path of the boot loader on the ESP `partition`, if it has one.
@@ -51,16 +49,14 @@ pub(super) fn has_kernel(root: &Sysroot, partition: &Partition) -> io::Result<bo
         return Ok(false);
     };
 
-    let mut names = file_system.list_directory("")?.unwrap_or_default();
-    for version in file_system
-        .list_directory("EFI/proxmox")?
-        .unwrap_or_default()
-    {
-        names.extend(
-            file_system
-                .list_directory(&format!("EFI/proxmox/{version}"))?
-                .unwrap_or_default(),
-        );
+    let mut list = |path: &str| {
+        file_system
+            .list_directory(path)
+            .map(Option::unwrap_or_default)
+    };
+    let mut names = list("")?;
+    for version in list("EFI/proxmox")? {
+        names.extend(list(&format!("EFI/proxmox/{version}"))?);
     }
     Ok(names.iter().any(|name| name.starts_with("vmlinuz-")))
 }

@@ -144,26 +144,18 @@ fn values_that_need_pve9(site: &Site) -> Vec<(String, String, String)> {
         report("install.filesystem", problem, "choose ext4");
     }
     let general = &site.site;
-    if general
-        .ssh_keys
-        .iter()
-        .any(|key| keys::needs_modern_openssh(key))
-    {
-        report(
-            "site.ssh_keys",
-            "Proxmox VE 3.2 does not support ed25519 keys or security keys",
-            "give an ECDSA or RSA key",
-        );
+    let is_too_modern = |key: &String| keys::needs_modern_openssh(key);
+    if general.ssh_keys.iter().any(is_too_modern) {
+        let problem = "Proxmox VE 3.2 does not support ed25519 keys or security keys";
+        report("site.ssh_keys", problem, "give an ECDSA or RSA key");
     }
     if general
         .root_password_hash
         .starts_with(values::YESCRYPT_PREFIX)
     {
-        report(
-            "site.root_password_hash",
-            "Proxmox VE 3.2 cannot verify a yescrypt hash",
-            "give a hash as `openssl passwd -6` makes it",
-        );
+        let problem = "Proxmox VE 3.2 cannot verify a yescrypt hash";
+        let fix = "give a hash as `openssl passwd -6` makes it";
+        report("site.root_password_hash", problem, fix);
     }
     if !general.domain.contains('.') {
         report(
@@ -193,18 +185,12 @@ fn values_that_need_pve9(site: &Site) -> Vec<(String, String, String)> {
         report("network.vlan_aware", problem, "remove the key");
     }
     if site.network.qdevice.is_some() {
-        report(
-            "network.qdevice",
-            "Proxmox VE 3.2 has no QDevice",
-            "set network.witness instead",
-        );
+        let problem = "Proxmox VE 3.2 has no QDevice";
+        report("network.qdevice", problem, "set network.witness instead");
     }
     if !site.api_user.is_empty() {
-        report(
-            "api_user[0].name",
-            "Proxmox VE 3.2 has no API tokens",
-            "remove each [[api_user]]",
-        );
+        let problem = "Proxmox VE 3.2 has no API tokens";
+        report("api_user[0].name", problem, "remove each [[api_user]]");
     }
     if site.proxmox.repository.is_some() {
         let problem = "Proxmox VE 3.2 gets no updates any more";

@@ -10,55 +10,41 @@ pub(super) fn unsupported_keys(platform: Platform, site: &Site) -> Vec<(String, 
     let mut findings = Vec::new();
 
     for (index, entry) in site.storage.iter().enumerate() {
-        let mut report = |key: &str, problem: &str, fix: String| {
-            findings.push((format!("storage[{index}].{key}"), problem.to_owned(), fix));
+        let mut report = |key: &str, problem: &str, fix: &str| {
+            let key = format!("storage[{index}].{key}");
+            findings.push((key, format!("{release} {problem}"), fix.to_owned()));
         };
         let one_of = |known: &[&str]| format!("use one of {}", known.join(", "));
 
         let Some(kind) = api.types().iter().find(|it| it.name == entry.kind) else {
             let known: Vec<&str> = api.types().iter().map(|it| it.name).collect();
-            report(
-                "type",
-                &format!("{release} has no type {}", entry.kind),
-                one_of(&known),
-            );
+            let problem = format!("has no type {}", entry.kind);
+            report("type", &problem, &one_of(&known));
             continue;
         };
         if !api.takes_secrets() && site.secrets.storage.contains_key(&entry.name) {
-            let fix = "remove it, and copy it to /etc/pve/priv/ceph yourself".into();
-            report("name", &format!("{release} takes no keyring"), fix);
+            let fix = "remove it, and copy it to /etc/pve/priv/ceph yourself";
+            report("name", "takes no keyring", fix);
         }
-        for name in kind
-            .required_options()
-            .filter(|it| !entry.options.contains_key(*it))
-        {
-            report(
-                name,
-                &format!("{release} needs this option"),
-                "set it".into(),
-            );
+        for name in kind.required_options() {
+            if !entry.options.contains_key(name) {
+                report(name, "needs this option", "set it");
+            }
         }
 
         let options: Vec<&str> = kind.options().collect();
-        for name in entry
-            .options
-            .keys()
-            .filter(|it| !options.contains(&it.as_str()))
-        {
-            report(
-                name,
-                &format!("{release} lacks this option"),
-                one_of(&options),
-            );
+        for name in entry.options.keys() {
+            if !options.contains(&name.as_str()) {
+                report(name, "lacks this option", &one_of(&options));
+            }
         }
         let known: Vec<&str> = kind.content_types().collect();
         let content = entry.options.get("content").map_or("", String::as_str);
-        for name in content
-            .split_terminator(',')
-            .filter(|it| !known.contains(it))
-        {
-            let problem = format!("{release} cannot store {name} there");
-            report("content", &problem, one_of(&known));
+        for name in content.split_terminator(',') {
+            if !known.contains(&name) {
+                let problem = format!("cannot store {name} there");
+                report("content", &problem, &one_of(&known));
+            }
         }
     }
 

@@ -193,10 +193,24 @@ fn open_console(root: &Sysroot) -> Console {
 /// answers however it ends. A person watches this long command, so it bypasses the runner, which
 /// would show nothing until the end.
 pub fn run_installer(show_line: &dyn Fn(&str), program: &Path, answers: &Path) -> Result<()> {
-    let outcome = watch_installer(show_line, program, answers);
+    let mut command = Command::new(program);
+    command
+        .env("PERL5LIB", FRONT_END_DIR)
+        .env("CIAS_ANSWERS", answers)
+        .env("G_SLICE", "always-malloc")
+        .env("HOME", "/")
+        .stdin(Stdio::null());
+
+    let mut last_line = String::new();
+    let outcome = watch_installer("proxinstall", &mut command, |line| {
+        if let Some(line) = line.strip_prefix(FRONT_END_PREFIX) {
+            show_line(line);
+            line.clone_into(&mut last_line);
+        }
+    });
     // The password in them was for the installer's page only, but must not stay around.
     let removed = files::remove(answers);
-    let (status, last_line) = outcome?;
+    let status = outcome?;
     removed?;
 
     if status.success() {
@@ -208,41 +222,29 @@ pub fn run_installer(show_line: &dyn Fn(&str), program: &Path, answers: &Path) -
     Err(ErrorClass::Failed.error(format!("{reason} ({status})")))
 }
 
-/// How the installer ended, and the front end's last line.
-fn watch_installer(
-    show_line: &dyn Fn(&str),
-    program: &Path,
-    answers: &Path,
-) -> Result<(ExitStatus, String)> {
-    failpoint::hit("command proxinstall before");
-    let mut child = Command::new(program)
-        .env("PERL5LIB", FRONT_END_DIR)
-        .env("CIAS_ANSWERS", answers)
-        .env("G_SLICE", "always-malloc")
-        .env("HOME", "/")
-        .stdin(Stdio::null())
-        .stderr(Stdio::piped())
-        .spawn()
-        .with_context(|| format!("starting {}", program.display()))?;
+/// Runs either of Proxmox's installers, and passes each line of its messages to `on_line` as it
+/// comes. The failpoints have its `name`.
+pub(super) fn watch_installer(
+    name: &str,
+    command: &mut Command,
+    mut on_line: impl FnMut(&str),
+) -> Result<ExitStatus> {
+    failpoint::hit(&format!("command {name} before"));
+    let child = command.stderr(Stdio::piped()).spawn();
+    let mut child =
+        child.with_context(|| format!("starting {}", command.get_program().display()))?;
 
-    let mut last_line = String::new();
-    if let Some(lines) = child.stderr.take() {
+    if let Some(messages) = child.stderr.take() {
         // A read error ends the loop like the end of the output: the exit code tells how the
         // installer ended.
-        for line in BufReader::new(lines)
-            .split(b'\n')
-            .map_while(std::io::Result::ok)
-        {
-            if let Some(line) = String::from_utf8_lossy(&line).strip_prefix(FRONT_END_PREFIX) {
-                show_line(line);
-                line.clone_into(&mut last_line);
-            }
+        for line in BufReader::new(messages).split(b'\n').map_while(Result::ok) {
+            on_line(&String::from_utf8_lossy(&line));
         }
     }
 
     let status = child.wait().context("waiting for the installer")?;
-    failpoint::hit("command proxinstall after");
-    Ok((status, last_line))
+    failpoint::hit(&format!("command {name} after"));
+    Ok(status)
 }
 
 #[cfg(test)]

@@ -21,6 +21,7 @@ use cias_site::ports::is_pci_path;
 use serde::{Deserialize, Serialize};
 use stack::DeviceStack;
 pub use sysfs::device_number;
+pub(crate) use sysfs::{block_device_number, system_disk_size};
 
 use super::signatures::{Signature, SignatureKind};
 
@@ -49,6 +50,10 @@ impl DiskSignatures {
             Self::Read(found) => found,
             Self::Unreadable(_) => &[],
         }
+    }
+
+    pub(crate) fn has(&self, kind: SignatureKind) -> bool {
+        self.signatures().iter().any(|found| found.kind == kind)
     }
 }
 
@@ -151,6 +156,23 @@ impl Disk {
         self.contents.signatures().iter().chain(parts)
     }
 
+    /// The device nodes of the disk and of its partitions.
+    pub fn device_paths(&self) -> impl Iterator<Item = &Path> {
+        let parts = self.partitions.iter().map(|part| part.path.as_path());
+        parts.chain([self.path.as_path()])
+    }
+
+    /// The device numbers of the disk and of its partitions.
+    pub fn device_numbers(&self) -> Vec<&str> {
+        let parts = self.partitions.iter().map(|it| it.device_number.as_str());
+        parts.chain([self.device_number.as_str()]).collect()
+    }
+
+    /// Whether the disk is built into the server, and holds no install media.
+    pub(crate) fn is_internal(&self) -> bool {
+        !self.removable && !self.networked && !self.boot_medium
+    }
+
     /// Whether the disk has nothing on it, or only what its owner's wipe has left.
     pub fn is_blank_or_wiped(&self) -> bool {
         self.partitions.is_empty()
@@ -191,18 +213,10 @@ impl Disk {
 
     /// The disk as tables show it: `/dev/sda, 1000.2 GB, model "WDC", serial "X"`.
     pub fn describe(&self) -> String {
-        let named = |name: &str, value: &Option<String>| {
-            value
-                .as_ref()
-                .map_or(String::new(), |value| format!(", {name} {value:?}"))
-        };
-        format!(
-            "{}, {}{}{}",
-            self.path.display(),
-            format_gigabytes(self.size),
-            named("model", &self.model),
-            named("serial", &self.serial)
-        )
+        let mut parts = vec![self.path.display().to_string(), format_gigabytes(self.size)];
+        parts.extend(self.model.as_ref().map(|model| format!("model {model:?}")));
+        parts.extend(self.serial.as_ref().map(|it| format!("serial {it:?}")));
+        parts.join(", ")
     }
 }
 
@@ -225,16 +239,6 @@ pub(crate) fn describe_late_disk(name: &str) -> String {
     } else {
         format!("SCSI disk {name}")
     }
-}
-
-/// The size in bytes of the system disk, or of the largest if there are several. Reads only sysfs.
-pub(crate) fn system_disk_size(root: &Sysroot) -> Result<Option<u64>> {
-    let udev: UdevQuery = Box::new(|_| Ok(BTreeMap::new()));
-    sysfs::system_disk_size(&DiskSource {
-        root: root.path("/"),
-        udev,
-        extra_devices: Vec::new(),
-    })
 }
 
 /// Returns udev's properties of the block device with the given kernel name.
@@ -309,13 +313,17 @@ impl<'a> DiskSource<'a> {
     pub fn late_disks(&self) -> Result<Vec<String>> {
         let mut late = scsi::late_disks(self)?;
         late.extend(nvme::late_controllers(self));
-        late.extend(pci::controllers_without_driver(&Sysroot::new(&self.root)));
+        late.extend(pci::controllers_without_driver(&self.sysroot()));
         Ok(late)
     }
 
     /// The disks that the firmware hides. Waiting does not give them a block device.
     pub(crate) fn hidden_disks(&self) -> Vec<String> {
-        pci::hidden_disks(&Sysroot::new(&self.root))
+        pci::hidden_disks(&self.sysroot())
+    }
+
+    fn sysroot(&self) -> Sysroot {
+        Sysroot::new(&self.root)
     }
 
     fn resolve(&self, path: impl AsRef<Path>) -> PathBuf {

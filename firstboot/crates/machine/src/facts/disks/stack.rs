@@ -8,7 +8,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use anyhow::{Context, Result};
-use cias_host::files;
 use cias_host::system::Sysroot;
 use cias_platform::zfs;
 
@@ -66,36 +65,25 @@ pub(super) struct DiskUsage {
 
 impl DeviceStack {
     pub(super) fn read(source: &DiskSource) -> Result<Self> {
-        let root = Sysroot::new(&source.root);
+        let root = source.sysroot();
         let mut stack = Self {
             root_pool: zfs::root_dataset(&root)
                 .and_then(|dataset| zfs::pool_guid(&root, zfs::pool_of(&dataset))),
-            devices: read_devices(source)?,
+            devices: read_devices(&root)?,
             usage_by_disk: BTreeMap::new(),
         };
-        let index = DeviceIndex::new(&stack.devices, source);
-
-        let mut usage_by_disk = BTreeMap::new();
-        stack.add_mounts(source, &index, &mut usage_by_disk)?;
-        stack.add_swap(source, &index, &mut usage_by_disk)?;
-        stack.usage_by_disk = usage_by_disk;
+        stack.usage_by_disk = stack.read_usage(source)?;
         Ok(stack)
     }
 
-    fn add_mounts(
-        &self,
-        source: &DiskSource,
-        index: &DeviceIndex,
-        usage_by_disk: &mut BTreeMap<String, DiskUsage>,
-    ) -> Result<()> {
-        let path = source.resolve("/proc/self/mountinfo");
-        let bytes = std::fs::read(&path).with_context(|| format!("reading {}", path.display()))?;
+    /// The mounts and swap of each disk.
+    fn read_usage(&self, source: &DiskSource) -> Result<BTreeMap<String, DiskUsage>> {
+        let index = DeviceIndex::new(&self.devices, source);
+        let mut usage_by_disk: BTreeMap<String, DiskUsage> = BTreeMap::new();
 
         // The name of a mount point may be in any encoding.
-        for mount in files::decode_lossless(&bytes)
-            .lines()
-            .filter_map(parse_mount)
-        {
+        let mountinfo = source.sysroot().read_text("/proc/self/mountinfo")?;
+        for mount in mountinfo.lines().filter_map(parse_mount) {
             let point = relative_to_root(&source.root, mount.point.clone());
             let names = index.find_mounted(&mount);
             for disk in names.iter().flat_map(|name| self.disks_used_through(name)) {
@@ -106,15 +94,7 @@ impl DeviceStack {
                 usage.mounts.push(point.clone());
             }
         }
-        Ok(())
-    }
 
-    fn add_swap(
-        &self,
-        source: &DiskSource,
-        index: &DeviceIndex,
-        usage_by_disk: &mut BTreeMap<String, DiskUsage>,
-    ) -> Result<()> {
         let path = source.resolve("/proc/swaps");
         let text = match std::fs::read_to_string(&path) {
             // A kernel without swap has no such file.
@@ -131,7 +111,7 @@ impl DeviceStack {
                 usage_by_disk.entry(disk.to_owned()).or_default().swap = true;
             }
         }
-        Ok(())
+        Ok(usage_by_disk)
     }
 
     /// Whether `found` is a label of the pool that holds `/`. udev may not know of a disk that has
@@ -176,15 +156,9 @@ impl DeviceStack {
     pub(super) fn usage(&self, disk: &str) -> DiskUsage {
         let mut usage = self.usage_by_disk.get(disk).cloned().unwrap_or_default();
         let holders = self.holders_above(disk);
-        let others: BTreeSet<&str> = self
-            .disks_below(holders.iter().copied())
-            .into_iter()
-            .collect();
-        usage.sibling_disks = others
-            .into_iter()
-            .filter(|name| *name != disk)
-            .map(ToOwned::to_owned)
-            .collect();
+        let mut others = BTreeSet::from_iter(self.disks_below(holders.iter().copied()));
+        others.remove(disk);
+        usage.sibling_disks = others.into_iter().map(ToOwned::to_owned).collect();
         usage.holders = holders.into_iter().map(ToOwned::to_owned).collect();
         usage
     }
@@ -284,7 +258,7 @@ impl<'a> DeviceIndex<'a> {
     /// a guest's disk or an old one may have an `rpool` too.
     fn find_mounted(&self, mount: &MountEntry) -> Vec<String> {
         if mount.fs_type == "zfs" {
-            let root = Sysroot::new(&self.source.root);
+            let root = self.source.sysroot();
             let by_pool = self.by_pool.get_or_init(|| self.read_pools(&root));
             let guid = zfs::pool_guid(&root, zfs::pool_of(&mount.source));
             return guid
@@ -334,33 +308,28 @@ impl<'a> DeviceIndex<'a> {
     }
 }
 
-fn read_devices(source: &DiskSource) -> Result<BTreeMap<String, BlockDevice>> {
-    let base = source.resolve("/sys/block");
+fn read_devices(root: &Sysroot) -> Result<BTreeMap<String, BlockDevice>> {
+    // Without this directory, the server would seem to have no disk.
+    std::fs::metadata(root.path("/sys/block")).context("reading /sys/block")?;
+
     let mut devices = BTreeMap::new();
-    for name in list_dir(&base).with_context(|| format!("reading {}", base.display()))? {
-        let directory = base.join(&name);
-        let mut partitions = list_dir_if_present(&directory)?;
+    for name in root.try_list_dir("/sys/block")? {
+        let directory = format!("/sys/block/{name}");
+        let mut partitions = root.try_list_dir(&directory)?;
         partitions.retain(|part| {
-            directory.join(part).join("partition").exists() || is_partition_name(&name, part)
+            root.exists(&format!("{directory}/{part}/partition")) || is_partition_name(&name, part)
         });
-        partitions.sort_by(|a, b| (a.len(), a).cmp(&(b.len(), b)));
+        // They are sorted by name, and `sda10` must follow `sda9`.
+        partitions.sort_by_key(String::len);
 
         for part in &partitions {
-            devices.insert(
-                part.clone(),
-                BlockDevice {
-                    disk: Some(name.clone()),
-                    ..read_device(&directory.join(part))?
-                },
-            );
+            let mut partition = read_device(root, &format!("{directory}/{part}"))?;
+            partition.disk = Some(name.clone());
+            devices.insert(part.clone(), partition);
         }
-        devices.insert(
-            name,
-            BlockDevice {
-                partitions,
-                ..read_device(&directory)?
-            },
-        );
+        let mut disk = read_device(root, &directory)?;
+        disk.partitions = partitions;
+        devices.insert(name, disk);
     }
     Ok(devices)
 }
@@ -373,35 +342,17 @@ fn is_partition_name(disk: &str, entry: &str) -> bool {
     })
 }
 
-fn read_device(directory: &Path) -> Result<BlockDevice> {
-    let read = |name: &str| {
-        std::fs::read_to_string(directory.join(name))
-            .ok()
-            .map(|text| text.trim().to_owned())
-    };
-    Ok(BlockDevice {
-        disk: None,
-        partitions: Vec::new(),
-        slaves: list_dir_if_present(&directory.join("slaves"))?,
-        holders: list_dir_if_present(&directory.join("holders"))?,
-        number: read("dev").unwrap_or_default(),
-        mapper_name: read("dm/name"),
-    })
-}
-
 /// A device that was just removed has no directories any more. Any other error must not look like
 /// an empty directory.
-fn list_dir_if_present(directory: &Path) -> Result<Vec<String>> {
-    match list_dir(directory) {
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(Vec::new()),
-        found => found.with_context(|| format!("reading {}", directory.display())),
-    }
-}
-
-fn list_dir(directory: &Path) -> std::io::Result<Vec<String>> {
-    std::fs::read_dir(directory)?
-        .map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()))
-        .collect()
+fn read_device(root: &Sysroot, directory: &str) -> Result<BlockDevice> {
+    let read = |name: &str| root.read_trimmed(&format!("{directory}/{name}"));
+    Ok(BlockDevice {
+        slaves: root.try_list_dir(&format!("{directory}/slaves"))?,
+        holders: root.try_list_dir(&format!("{directory}/holders"))?,
+        number: read("dev").unwrap_or_default(),
+        mapper_name: read("dm/name"),
+        ..BlockDevice::default()
+    })
 }
 
 /// Parses `ID PARENT MAJOR:MINOR ROOT POINT OPTIONS [TAGS] - TYPE SOURCE OPTIONS`.
@@ -430,14 +381,8 @@ fn relative_to_root(root: &Path, point: String) -> String {
 
 /// The kernel writes blanks, tabs, newlines and backslashes in octal.
 fn unescape(text: &str) -> String {
-    [
-        ("\\040", " "),
-        ("\\011", "\t"),
-        ("\\012", "\n"),
-        ("\\134", "\\"),
-    ]
-    .iter()
-    .fold(text.to_owned(), |text, (code, plain)| {
-        text.replace(code, plain)
-    })
+    text.replace("\\040", " ")
+        .replace("\\011", "\t")
+        .replace("\\012", "\n")
+        .replace("\\134", "\\")
 }

@@ -2,14 +2,16 @@
 //! virtio).
 
 use std::collections::BTreeMap;
-use std::fs::File;
+use std::fs::{File, Metadata};
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::Path;
 
 use anyhow::{Context, Result};
 use cias_host::outcome::ErrorClass;
 use cias_host::parallel;
+use cias_host::system::Sysroot;
 use cias_site::values::wwn_digits;
+use nix::sys::stat::{major, minor};
 
 use super::stack::DeviceStack;
 use super::{Disk, DiskSignatures, DiskSource, Partition, STANDARD_SECTOR_SIZE, nvme};
@@ -29,14 +31,9 @@ pub(super) fn read_disks(
     stack: &DeviceStack,
     is_wanted: impl Fn(&str) -> bool,
 ) -> Result<Vec<Disk>> {
-    let names: Vec<String> = stack
-        .block_names()
-        .filter(|name| is_wanted(name))
-        .filter(|name| {
-            source.extra_devices.iter().any(|extra| extra == name) || is_disk(source, name)
-        })
-        .map(ToOwned::to_owned)
-        .collect();
+    let is_extra = |name: &str| source.extra_devices.iter().any(|extra| extra == name);
+    let mut names: Vec<&str> = stack.block_names().collect();
+    names.retain(|name| is_wanted(name) && (is_extra(name) || is_disk(source, name)));
     let read = parallel::parallel_map(&names, PARALLEL_READERS, |name| {
         read_disk(source, stack, name)
     });
@@ -48,18 +45,21 @@ pub(super) fn read_disks(
     Ok(disks)
 }
 
-/// The size of the largest system disk. No disk is opened, since a dying one would block.
-pub(super) fn system_disk_size(source: &DiskSource) -> Result<Option<u64>> {
-    let stack = DeviceStack::read(source)?;
-    let sizes = stack
-        .block_names()
-        .filter(|name| is_disk(source, name) && stack.usage(name).system)
-        .map(|name| {
-            read_size(&source.resolve("/sys/block").join(name))
-                .with_context(|| format!("reading the size of {name}"))
-        })
-        .collect::<Result<Vec<u64>>>()?;
-    Ok(sizes.into_iter().max().filter(|size| *size > 0))
+/// The size in bytes of the largest system disk. No disk is opened, since a dying one would block.
+pub(crate) fn system_disk_size(root: &Sysroot) -> Result<Option<u64>> {
+    let source = DiskSource {
+        root: root.path("/"),
+        udev: Box::new(|_| Ok(BTreeMap::new())),
+        extra_devices: Vec::new(),
+    };
+    let stack = DeviceStack::read(&source)?;
+    let mut largest = 0;
+    for name in stack.block_names() {
+        if is_disk(&source, name) && stack.usage(name).system {
+            largest = largest.max(read_size(&source.resolve("/sys/block").join(name), name)?);
+        }
+    }
+    Ok((largest > 0).then_some(largest))
 }
 
 /// Sorts `sdb` before `sdaa`, as the kernel counts with letters.
@@ -71,13 +71,9 @@ fn natural_order(name: &str) -> (usize, &str) {
 /// nor are the hidden paths to a multipath `NVMe` disk, or the mapped volumes of guests.
 pub(super) fn is_disk(source: &DiskSource, name: &str) -> bool {
     let base = source.resolve("/sys/block").join(name);
+    let stem = name.trim_end_matches(|c: char| c.is_ascii_digit());
     base.join("device").exists()
-        && !["sr", "scd", "fd", "mtdblock", "rbd", "ublkb"]
-            .iter()
-            .any(|prefix| {
-                name.strip_prefix(prefix)
-                    .is_some_and(|rest| rest.chars().all(|c| c.is_ascii_digit()))
-            })
+        && !["sr", "scd", "fd", "mtdblock", "rbd", "ublkb"].contains(&stem)
         && !name.contains("boot")
         && attribute(&base, "hidden").as_deref() != Some("1")
         && attribute(&base, "device/type").as_deref() != Some(SCSI_TYPE_CDROM)
@@ -133,7 +129,7 @@ pub(super) fn read_disk(source: &DiskSource, stack: &DeviceStack, name: &str) ->
     };
     let property = |key: &str| udev.get(key).filter(|value| !value.is_empty()).cloned();
 
-    let size = read_size(&base).with_context(|| format!("reading the size of {name}"))?;
+    let size = read_size(&base, name)?;
     let number = stack.device_number(name);
     let contents = if size == 0 {
         DiskSignatures::Unreadable(NO_SIZE_REASON.into())
@@ -142,11 +138,12 @@ pub(super) fn read_disk(source: &DiskSource, stack: &DeviceStack, name: &str) ->
     };
 
     let usage = stack.usage(name);
-    let partitions: Vec<Partition> = stack
-        .partitions(name)
-        .iter()
-        .map(|part| read_partition(source, stack, name, part))
-        .collect::<Result<_>>()?;
+    let mut partitions = Vec::new();
+    let mut read_only = has_flag(&base, "ro");
+    for part in stack.partitions(name) {
+        partitions.push(read_partition(source, stack, name, part)?);
+        read_only |= has_flag(&base.join(part), "ro");
+    }
 
     let on_partitions = partitions
         .iter()
@@ -156,7 +153,6 @@ pub(super) fn read_disk(source: &DiskSource, stack: &DeviceStack, name: &str) ->
     let is_in_root_pool = labels.iter().any(|it| stack.is_label_of_system(it));
 
     let attachment = Attachment::of_device(&base);
-    let is_read_only = |base: &Path| attribute(base, "ro").as_deref() == Some("1");
     let (serial, wwn) = serial_and_wwn(&base, &udev);
     Ok(Disk {
         name: name.replace('!', "/"),
@@ -174,13 +170,9 @@ pub(super) fn read_disk(source: &DiskSource, stack: &DeviceStack, name: &str) ->
         udev_error,
         model: attribute(&base, "device/model").or_else(|| property("ID_MODEL")),
         rotational: attribute(&base, "queue/rotational").as_deref() != Some("0"),
-        removable: attachment.external || attribute(&base, "removable").as_deref() == Some("1"),
+        removable: attachment.external || has_flag(&base, "removable"),
         networked: is_remote(source, name),
-        read_only: is_read_only(&base)
-            || stack
-                .partitions(name)
-                .iter()
-                .any(|part| is_read_only(&base.join(part))),
+        read_only,
         system: usage.system || is_in_root_pool,
         boot_medium: usage.iso || has_iso_image,
         mounts: usage.mounts,
@@ -232,7 +224,7 @@ fn read_partition(
     name: &str,
 ) -> Result<Partition> {
     let base = source.resolve("/sys/block").join(disk).join(name);
-    let size = read_size(&base).with_context(|| format!("reading the size of {name}"))?;
+    let size = read_size(&base, name)?;
     let number = stack.device_number(name);
     let contents = read_signatures(source, name, &number, size);
     // The kernel counts in units of 512 bytes here, too.
@@ -270,14 +262,12 @@ fn read_signatures(source: &DiskSource, name: &str, number: &str, size: u64) -> 
 
 /// `MAJOR:MINOR` of an open block device, or `None` for any other file.
 pub fn device_number(file: &File) -> std::io::Result<Option<String>> {
-    let metadata = file.metadata()?;
-    if !metadata.file_type().is_block_device() {
-        return Ok(None);
-    }
+    Ok(block_device_number(&file.metadata()?))
+}
 
-    let major = nix::sys::stat::major(metadata.rdev());
-    let minor = nix::sys::stat::minor(metadata.rdev());
-    Ok(Some(format!("{major}:{minor}")))
+pub(crate) fn block_device_number(metadata: &Metadata) -> Option<String> {
+    let is_block_device = metadata.file_type().is_block_device();
+    is_block_device.then(|| format!("{}:{}", major(metadata.rdev()), minor(metadata.rdev())))
 }
 
 /// The device node of a kernel name, which has `!` for `/`.
@@ -286,25 +276,23 @@ fn device_node(name: &str) -> std::path::PathBuf {
 }
 
 /// sysfs counts in units of 512 bytes whatever the sector size is.
-fn read_size(base: &Path) -> Result<u64> {
+fn read_size(base: &Path, name: &str) -> Result<u64> {
     let path = base.join("size");
-    let text =
-        std::fs::read_to_string(&path).with_context(|| format!("reading {}", path.display()))?;
-    let units: u64 = text
-        .trim()
-        .parse()
-        .with_context(|| format!("reading {}", path.display()))?;
+    let reading = || format!("reading the size of {name}: reading {}", path.display());
+    let text = std::fs::read_to_string(&path).with_context(reading)?;
+    let units: u64 = text.trim().parse().with_context(reading)?;
     Ok(units * 512)
 }
 
 /// A trimmed sysfs attribute, or `None` if it is empty or this kernel lacks it.
 pub(super) fn attribute(base: &Path, name: &str) -> Option<String> {
     let text = std::fs::read(base.join(name)).ok()?;
-    let text: String = String::from_utf8_lossy(&text)
-        .chars()
-        .filter(|c| !c.is_control())
-        .collect();
+    let text = String::from_utf8_lossy(&text).replace(char::is_control, "");
     Some(text.trim().to_owned()).filter(|text| !text.is_empty())
+}
+
+fn has_flag(base: &Path, name: &str) -> bool {
+    attribute(base, name).as_deref() == Some("1")
 }
 
 /// Whether `text` is `prefix` followed by a number, such as `usb1`.

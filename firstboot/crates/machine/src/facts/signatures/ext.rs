@@ -8,10 +8,10 @@
 //! library is used, because ext4-view 1.0 loops or aborts on some damaged directories and does not
 //! read the first revision.
 
-use std::io::{self, Read, Seek, SeekFrom};
+use std::io::{self, Read, Seek};
 use std::ops::Range;
 
-use super::bytes::{corrupt, join_u64, read_at, u16_at, u32_at};
+use super::bytes::{corrupt, join_u64, read_at, to_usize, u16_at, u32_at};
 
 /// Where the superblock begins, in bytes.
 const SUPERBLOCK_OFFSET: u64 = 1024;
@@ -83,9 +83,7 @@ pub(crate) fn has_superblock(device: &mut (impl Read + Seek)) -> io::Result<bool
 impl<D: Read + Seek> ExtReader<D> {
     /// Reads the superblock. Returns `None` for an external journal, which holds no files.
     pub fn open(mut device: D) -> io::Result<Option<Self>> {
-        let mut bytes = [0; 1024];
-        device.seek(SeekFrom::Start(SUPERBLOCK_OFFSET))?;
-        device.read_exact(&mut bytes)?;
+        let bytes = read_at(&mut device, SUPERBLOCK_OFFSET, 1024)?;
 
         let magic = u16_at(&bytes, 0x38);
         let features = u32_at(&bytes, 0x60);
@@ -176,7 +174,7 @@ impl<D: Read + Seek> ExtReader<D> {
         Ok(Some(inode))
     }
 
-    fn read_at(&mut self, offset: u64, length: usize) -> io::Result<Vec<u8>> {
+    fn read_at(&mut self, offset: u64, length: u64) -> io::Result<Vec<u8>> {
         read_at(&mut self.device, offset, length)
     }
 
@@ -184,10 +182,7 @@ impl<D: Read + Seek> ExtReader<D> {
         let offset = number
             .checked_mul(self.block_size)
             .ok_or_else(|| corrupt("a block lies nowhere"))?;
-        self.read_at(
-            offset,
-            usize::try_from(self.block_size).map_err(io::Error::other)?,
-        )
+        self.read_at(offset, self.block_size)
     }
 
     fn read_inode(&mut self, number: u32) -> io::Result<Inode> {
@@ -197,10 +192,8 @@ impl<D: Read + Seek> ExtReader<D> {
 
         let group = (number - 1) / self.inodes_per_group;
         let index = (number - 1) % self.inodes_per_group;
-        let descriptor = self.read_at(
-            self.descriptors_offset + u64::from(group) * self.descriptor_size,
-            usize::try_from(self.descriptor_size).map_err(io::Error::other)?,
-        )?;
+        let offset = self.descriptors_offset + u64::from(group) * self.descriptor_size;
+        let descriptor = self.read_at(offset, self.descriptor_size)?;
         let high = if self.descriptor_size >= 64 {
             u32_at(&descriptor, 0x28)
         } else {
@@ -233,7 +226,7 @@ impl<D: Read + Seek> ExtReader<D> {
 
         let bytes = self.read_content(directory, directory.size)?;
         let mut entries = Vec::new();
-        for block in bytes.chunks(usize::try_from(self.block_size).map_err(io::Error::other)?) {
+        for block in bytes.chunks(to_usize(self.block_size)?) {
             let mut offset = 0;
             while offset + 8 <= block.len() {
                 let number = u32_at(block, offset);
@@ -267,14 +260,12 @@ impl<D: Read + Seek> ExtReader<D> {
             self.walk_extents(&inode.map, None, &mut (0..blocks), &mut runs)?;
         }
 
-        let length = usize::try_from(length).map_err(io::Error::other)?;
+        let length = to_usize(length)?;
         let mut bytes = vec![0; length];
         for run in runs {
             for number in 0..run.count.min(blocks.saturating_sub(run.file_block)) {
-                let start = usize::try_from((run.file_block + number) * self.block_size)
-                    .map_err(io::Error::other)?;
-                let end =
-                    length.min(start + usize::try_from(self.block_size).map_err(io::Error::other)?);
+                let start = to_usize((run.file_block + number) * self.block_size)?;
+                let end = length.min(start + to_usize(self.block_size)?);
                 let block = self.read_block(run.device_block + number)?;
                 bytes[start..end].copy_from_slice(&block[..end - start]);
             }
@@ -290,35 +281,21 @@ impl<D: Read + Seek> ExtReader<D> {
         blocks: u64,
         runs: &mut Vec<BlockRun>,
     ) -> io::Result<()> {
-        let block_numbers = |bytes: &[u8]| {
-            bytes
-                .chunks(4)
-                .map(|four| u64::from(u32_at(four, 0)))
-                .collect::<Vec<_>>()
-        };
         let in_inode = block_numbers(&inode.map);
         let mut data_blocks = in_inode[..12].to_vec();
-        let wanted = usize::try_from(blocks).map_err(io::Error::other)?;
-        let holes = vec![0; usize::try_from(self.block_size / 4).map_err(io::Error::other)?];
+        let wanted = to_usize(blocks)?;
+        let per_block = to_usize(self.block_size / 4)?;
 
         let mut indirect_blocks = vec![in_inode[12]];
-        if wanted > data_blocks.len() + holes.len() {
-            indirect_blocks.extend(if in_inode[13] == 0 {
-                holes.clone()
-            } else {
-                block_numbers(&self.read_block(in_inode[13])?)
-            });
+        if wanted > data_blocks.len() + per_block {
+            indirect_blocks.extend(self.read_indirect(in_inode[13])?);
         }
 
         for indirect in indirect_blocks {
             if data_blocks.len() >= wanted {
                 break;
             }
-            data_blocks.extend(if indirect == 0 {
-                holes.clone()
-            } else {
-                block_numbers(&self.read_block(indirect)?)
-            });
+            data_blocks.extend(self.read_indirect(indirect)?);
         }
         if data_blocks.len() < wanted {
             return Err(corrupt("a directory or file of it is too long"));
@@ -335,6 +312,14 @@ impl<D: Read + Seek> ExtReader<D> {
             }
         }
         Ok(())
+    }
+
+    /// The block numbers in the indirect block `number`. If that is a hole, so are all of them.
+    fn read_indirect(&mut self, number: u64) -> io::Result<Vec<u64>> {
+        if number == 0 {
+            return Ok(vec![0; to_usize(self.block_size / 4)?]);
+        }
+        Ok(block_numbers(&self.read_block(number)?))
     }
 
     /// Walks a tree of extents for the `remaining` blocks. Extents must be in order, so that no
@@ -389,6 +374,10 @@ impl<D: Read + Seek> ExtReader<D> {
         }
         Ok(())
     }
+}
+
+fn block_numbers(bytes: &[u8]) -> Vec<u64> {
+    bytes.chunks(4).map(|four| u32_at(four, 0).into()).collect()
 }
 
 impl Inode {

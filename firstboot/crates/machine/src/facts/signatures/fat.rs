@@ -5,7 +5,7 @@
 
 use std::io::{self, Read, Seek};
 
-use super::bytes::{corrupt, read_at, u16_at, u32_at};
+use super::bytes::{corrupt, read_at, to_usize, u16_at, u32_at};
 
 const ENTRY_SIZE: usize = 32;
 
@@ -30,7 +30,7 @@ const LONG_NAME_OFFSETS: [usize; 13] = [1, 3, 5, 7, 9, 14, 16, 18, 20, 22, 24, 2
 /// A FAT32 file system on an open device. Names are compared without regard to case.
 pub struct FatReader<D> {
     device: D,
-    cluster_size: usize,
+    cluster_size: u64,
     table_offset: u64,
     data_offset: u64,
     root_cluster: u32,
@@ -62,7 +62,7 @@ impl<D: Read + Seek> FatReader<D> {
         let table_sectors = u64::from(boot[0x10]) * u64::from(u32_at(&boot, 0x24));
         Ok(Some(Self {
             device,
-            cluster_size: usize::from(sector_size) * usize::from(cluster_sectors),
+            cluster_size: u64::from(sector_size) * u64::from(cluster_sectors),
             table_offset: reserved_sectors * u64::from(sector_size),
             data_offset: (reserved_sectors + table_sectors) * u64::from(sector_size),
             root_cluster: u32_at(&boot, 0x2c),
@@ -122,12 +122,8 @@ impl<D: Read + Seek> FatReader<D> {
         let bytes = self.read_chain(directory.first_cluster, MAX_DIRECTORY_SIZE)?;
         let mut entries = Vec::new();
         let mut long_name_parts: Vec<&[u8]> = Vec::new();
-        for raw in bytes
-            .as_chunks::<ENTRY_SIZE>()
-            .0
-            .iter()
-            .take_while(|raw| raw[0] != 0)
-        {
+        let (raw_entries, _) = bytes.as_chunks::<ENTRY_SIZE>();
+        for raw in raw_entries.iter().take_while(|raw| raw[0] != 0) {
             let attributes = raw[11];
             if raw[0] != DELETED && attributes == ATTRIBUTES_OF_LONG_NAME {
                 long_name_parts.push(raw);
@@ -155,14 +151,14 @@ impl<D: Read + Seek> FatReader<D> {
     /// At most `max_len` bytes of the clusters from `first` on. The limit also ends a chain that
     /// leads in a circle.
     fn read_chain(&mut self, first: u32, max_len: u64) -> io::Result<Vec<u8>> {
-        let max_len = usize::try_from(max_len).map_err(io::Error::other)?;
+        let max_len = to_usize(max_len)?;
         let mut bytes = Vec::new();
         let mut cluster = first & CLUSTER_MASK;
         while bytes.len() < max_len && cluster < END_OF_CHAIN {
             let index = cluster
                 .checked_sub(FIRST_CLUSTER)
                 .ok_or_else(|| corrupt("a file of it lies in no cluster"))?;
-            let offset = self.data_offset + u64::from(index) * self.cluster_size as u64;
+            let offset = self.data_offset + u64::from(index) * self.cluster_size;
             bytes.extend(read_at(&mut self.device, offset, self.cluster_size)?);
 
             let table_entry = self.table_offset + 4 * u64::from(cluster);

@@ -56,10 +56,9 @@ pub fn volume_names(mut device: impl Read + Seek) -> io::Result<BTreeSet<String>
 /// The id of the physical volume `device`, and the metadata of its group.
 fn read_metadata(device: &mut (impl Read + Seek)) -> io::Result<(String, Metadata)> {
     let length = device.seek(SeekFrom::End(0))?.min(SCANNED_END_SIZE);
-    let head_length = usize::try_from(length).map_err(io::Error::other)?;
     let ends = DiskEnds {
         size: length,
-        head: read_at(device, 0, head_length)?,
+        head: read_at(device, 0, length)?,
         tail_offset: length,
         tail: Vec::new(),
     };

@@ -23,14 +23,15 @@ fn lvm(ends: &DiskEnds) -> Option<Signature> {
     let (label, header) = lvm_label_and_header(ends)?;
     let mut found = Signature::new(SignatureKind::LvmPv, label);
     found.uuid = ends.bytes_at(header, 32).map(decode_label);
-    let membership = first_metadata_area(ends, header).map_or(GroupMembership::Unknown, |area| {
-        read_metadata_area(ends, area)
-    });
-    Some(match membership {
-        GroupMembership::Of { name, id } => found.with_group(name, id),
-        GroupMembership::None => found,
-        GroupMembership::Unknown => found.with_group("", ""),
-    })
+    let area = first_metadata_area(ends, header);
+    if area.is_some_and(|area| is_in_no_group(ends, area)) {
+        return Some(found);
+    }
+
+    // The group is unknown if the metadata is missing or lies outside the part that is read.
+    let group = area.and_then(|area| group_name_and_id(ends, area));
+    let (name, id) = group.unwrap_or_default();
+    Some(found.with_group(name, id))
 }
 
 /// The label lies in one of the first four sectors and says where the header is.
@@ -48,17 +49,6 @@ pub(super) fn lvm_id_and_metadata(ends: &DiskEnds) -> Option<(String, String)> {
     let area = first_metadata_area(ends, header)?;
     let length = ends.u64_at(area.checked_add(48)?)?;
     Some((id, metadata_text(ends, area, length)?))
-}
-
-/// Whether a physical volume belongs to a group.
-enum GroupMembership {
-    Of {
-        name: String,
-        id: String,
-    },
-    None,
-    /// Unknown, because the metadata is missing or lies outside the part of the disk that is read.
-    Unknown,
 }
 
 /// The offset of the first metadata area. The header ends with two lists of areas, first for data
@@ -81,20 +71,9 @@ fn first_metadata_area(ends: &DiskEnds, header: u64) -> Option<u64> {
 const LVM_AREA_HEADER_SIZE: u64 = 512;
 const LVM_AREA_MAGIC: &[u8] = b" LVM2 x[5A%r0N*>";
 
-/// Reads the metadata area at the offset `area`.
-fn read_metadata_area(ends: &DiskEnds, area: u64) -> GroupMembership {
-    // An area that holds no text belongs to a physical volume that is in no group.
-    let is_empty = ends
-        .bytes_at(area.saturating_add(40), 16)
-        .is_some_and(|bytes| bytes.iter().all(|byte| *byte == 0));
-    if is_empty && ends.has_magic(area + 4, LVM_AREA_MAGIC) {
-        return GroupMembership::None;
-    }
-
-    match group_name_and_id(ends, area) {
-        Some((name, id)) => GroupMembership::Of { name, id },
-        None => GroupMembership::Unknown,
-    }
+/// A metadata area that holds no text belongs to a physical volume that is in no group.
+fn is_in_no_group(ends: &DiskEnds, area: u64) -> bool {
+    ends.has_magic(area.saturating_add(40), &[0; 16]) && ends.has_magic(area + 4, LVM_AREA_MAGIC)
 }
 
 /// Reads the start of the metadata text, `NAME {\nid = "ID"\n`.

@@ -17,8 +17,9 @@ mod tables;
 pub mod zfs;
 
 use std::fmt;
-use std::io::{self, Read, Seek, SeekFrom};
+use std::io::{self, Read, Seek};
 
+use cias_host::hex;
 use serde::{Deserialize, Serialize};
 
 /// How much of each end of a disk is read, and what clearing a disk overwrites, in bytes.
@@ -255,15 +256,11 @@ impl DiskEnds {
     }
 
     fn u32_at(&self, offset: u64) -> Option<u32> {
-        Some(u32::from_le_bytes(
-            self.bytes_at(offset, 4)?.try_into().ok()?,
-        ))
+        Some(u32::from_le_bytes(*self.bytes_at(offset, 4)?.as_array()?))
     }
 
     fn u64_at(&self, offset: u64) -> Option<u64> {
-        Some(u64::from_le_bytes(
-            self.bytes_at(offset, 8)?.try_into().ok()?,
-        ))
+        Some(u64::from_le_bytes(*self.bytes_at(offset, 8)?.as_array()?))
     }
 }
 
@@ -295,17 +292,13 @@ pub fn scan(disk: &mut (impl Read + Seek), size: u64) -> io::Result<Vec<Signatur
 }
 
 fn read_range(disk: &mut (impl Read + Seek), offset: u64, length: u64) -> io::Result<Vec<u8>> {
-    disk.seek(SeekFrom::Start(offset))?;
-    let mut bytes = vec![0; usize::try_from(length).map_err(io::Error::other)?];
-    disk.read_exact(&mut bytes)
-        .map_err(|error| match error.kind() {
-            io::ErrorKind::UnexpectedEof => io::Error::new(
-                error.kind(),
-                "it ends before the size that the kernel tells",
-            ),
-            _ => error,
-        })?;
-    Ok(bytes)
+    bytes::read_at(disk, offset, length).map_err(|error| match error.kind() {
+        io::ErrorKind::UnexpectedEof => io::Error::new(
+            error.kind(),
+            "it ends before the size that the kernel tells",
+        ),
+        _ => error,
+    })
 }
 
 fn first_nonzero_offset(ends: &DiskEnds) -> Option<u64> {
@@ -324,14 +317,8 @@ fn first_nonzero_offset(ends: &DiskEnds) -> Option<u64> {
 
 /// Decodes a label: the bytes up to the first zero, without trailing spaces or control characters.
 pub fn decode_label(bytes: &[u8]) -> String {
-    let end = bytes
-        .iter()
-        .position(|byte| *byte == 0)
-        .unwrap_or(bytes.len());
-    let text: String = String::from_utf8_lossy(&bytes[..end])
-        .chars()
-        .filter(|c| !c.is_control())
-        .collect();
+    let label = bytes.split(|byte| *byte == 0).next().unwrap_or_default();
+    let text = String::from_utf8_lossy(label).replace(char::is_control, "");
     text.trim_end().to_owned()
 }
 
@@ -342,9 +329,7 @@ pub(crate) fn format_uuid(bytes: &[u8]) -> String {
         if [4, 6, 8, 10].contains(&at) {
             out.push('-');
         }
-        let digit = |nibble: u8| char::from_digit(u32::from(nibble), 16).unwrap_or_default();
-        out.push(digit(byte >> 4));
-        out.push(digit(byte & 15));
+        out.push_str(&hex::encode([*byte]));
     }
     out
 }

@@ -6,7 +6,7 @@
 
 use std::io::{self, Read, Seek};
 
-use super::bytes::{corrupt, join_u64, read_at, u16_at, u32_at};
+use super::bytes::{corrupt, join_u64, read_at, to_usize, u16_at, u32_at};
 
 /// The number of the root directory's MFT record.
 const ROOT_DIRECTORY_RECORD: u64 = 5;
@@ -25,7 +25,7 @@ const SECTOR_SIZE: usize = 512;
 
 /// The names in the root directory.
 pub fn list_root_directory<D: Read + Seek>(device: &mut D) -> io::Result<Vec<String>> {
-    let boot = read_at(device, 0, SECTOR_SIZE)?;
+    let boot = read_at(device, 0, SECTOR_SIZE as u64)?;
     if !boot[3..].starts_with(b"NTFS    ") {
         return Err(corrupt("it has no boot sector of NTFS"));
     }
@@ -47,22 +47,15 @@ pub fn list_root_directory<D: Read + Seek>(device: &mut D) -> io::Result<Vec<Str
         at.ok_or_else(|| corrupt("a record lies nowhere"))
     };
     let mft_cluster = join_u64(u32_at(&boot, 0x34), u32_at(&boot, 0x30));
-    let size = usize::try_from(record_size).map_err(io::Error::other)?;
-    let directory = apply_fixups(
-        read_at(
-            device,
-            byte_offset(mft_cluster, ROOT_DIRECTORY_RECORD * record_size)?,
-            size,
-        )?,
-        b"FILE",
-    )?;
+    let record_offset = byte_offset(mft_cluster, ROOT_DIRECTORY_RECORD * record_size)?;
+    let directory = apply_fixups(read_at(device, record_offset, record_size)?, b"FILE")?;
 
     let mut found = Vec::new();
     let mut runs = Vec::new();
     let mut block_size = 0;
     let mut at = usize::from(u16_at(&directory, 0x14));
     while u32_at(&directory, at) != u32::MAX && u32_at(&directory, at) != 0 {
-        let length = usize::try_from(u32_at(&directory, at + 4)).map_err(io::Error::other)?;
+        let length = to_usize(u32_at(&directory, at + 4))?;
         let attribute = directory
             .get(at..at + length)
             .filter(|found| found.len() >= 24);
@@ -89,20 +82,17 @@ pub fn list_root_directory<D: Read + Seek>(device: &mut D) -> io::Result<Vec<Str
         return Err(corrupt("its root directory has no index"));
     }
 
-    let size = usize::try_from(block_size).map_err(io::Error::other)?;
     let mut blocks_left = MAX_INDEX_BLOCKS;
     for (first, count) in runs {
         for number in 0..count.saturating_mul(cluster_size) / block_size {
             blocks_left = blocks_left
                 .checked_sub(1)
                 .ok_or_else(|| corrupt("its root directory is too large"))?;
-            let bytes = read_at(device, byte_offset(first, number * block_size)?, size)?;
+            let bytes = read_at(device, byte_offset(first, number * block_size)?, block_size)?;
             // A block that was never used, or is no longer, is no part of the index.
             if bytes.starts_with(b"INDX") {
-                collect_names(
-                    apply_fixups(bytes, b"INDX")?.get(24..).unwrap_or_default(),
-                    &mut found,
-                )?;
+                let block = apply_fixups(bytes, b"INDX")?;
+                collect_names(block.get(24..).unwrap_or_default(), &mut found)?;
             }
         }
     }
@@ -121,12 +111,9 @@ fn apply_fixups(mut bytes: Vec<u8>, magic: &[u8]) -> io::Result<Vec<u8>> {
         return Err(corrupt("a record of it is damaged"));
     }
 
-    for (sector, original) in bytes
-        .as_chunks_mut::<SECTOR_SIZE>()
-        .0
-        .iter_mut()
-        .zip(fixups.as_chunks::<2>().0.iter().skip(1))
-    {
+    let (sectors, _) = bytes.as_chunks_mut::<SECTOR_SIZE>();
+    let (pairs, _) = fixups.as_chunks::<2>();
+    for (sector, original) in sectors.iter_mut().zip(&pairs[1..]) {
         if sector[SECTOR_SIZE - 2..] != fixups[..2] {
             return Err(corrupt("a record of it was written in part"));
         }
@@ -137,10 +124,8 @@ fn apply_fixups(mut bytes: Vec<u8>, magic: &[u8]) -> io::Result<Vec<u8>> {
 
 /// Appends the names in one node of the index, which begins with the offset and end of its entries.
 fn collect_names(index: &[u8], found: &mut Vec<String>) -> io::Result<()> {
-    let mut at = usize::try_from(u32_at(index, 0)).map_err(io::Error::other)?;
-    let end = usize::try_from(u32_at(index, 4))
-        .map_err(io::Error::other)?
-        .min(index.len());
+    let mut at = to_usize(u32_at(index, 0))?;
+    let end = to_usize(u32_at(index, 4))?.min(index.len());
 
     while at + 16 <= end {
         let length = usize::from(u16_at(index, at + 8));
@@ -157,13 +142,7 @@ fn collect_names(index: &[u8], found: &mut Vec<String>) -> io::Result<()> {
             return Err(corrupt("an entry of a directory makes no sense"));
         }
 
-        let code_units: Vec<u16> = name
-            .as_chunks::<2>()
-            .0
-            .iter()
-            .map(|two| u16::from_le_bytes([two[0], two[1]]))
-            .collect();
-        found.push(String::from_utf16_lossy(&code_units));
+        found.push(String::from_utf16le_lossy(name));
         at += length;
     }
     Ok(())

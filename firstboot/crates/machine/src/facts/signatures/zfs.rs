@@ -27,7 +27,7 @@ pub struct ZfsLabel(Vec<u8>);
 impl ZfsLabel {
     /// Reads the label that was `found` on `device`.
     pub fn read(device: &mut (impl Read + Seek), found: &Signature) -> io::Result<Self> {
-        read_at(device, found.offset, LABEL_SIZE).map(Self)
+        read_at(device, found.offset, LABEL_SIZE as u64).map(Self)
     }
 
     /// The pool's property `comment`.

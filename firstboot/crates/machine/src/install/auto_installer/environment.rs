@@ -101,12 +101,8 @@ impl InstallerEnvironment {
 /// renames NICs.
 pub(crate) fn pinned_nic_name(root: &Sysroot, name: &str) -> Option<String> {
     let environment: InstallerEnvironment = read_json(root, ENVIRONMENT_FILE).ok()?;
-    let id = environment
-        .network
-        .interfaces
-        .get(name)?
-        .pinned_id
-        .as_ref()?;
+    let interface = environment.network.interfaces.get(name)?;
+    let id = interface.pinned_id.as_ref()?;
     Some(format!("nic{}", id.to_string().trim_matches('"')))
 }
 

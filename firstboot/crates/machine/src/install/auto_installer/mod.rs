@@ -8,7 +8,7 @@ mod new_pool;
 mod rehearsal;
 mod run;
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use anyhow::{Context, Result};
 use cias_host::console::Console;
@@ -124,7 +124,11 @@ fn prepare(
         lock_path: root.path(WORK_DIR).join("look"),
         ..PreinstallOptions::default()
     };
-    ensure_region_exists(&options.region)?;
+    // Proxmox's initrd mounts the first media of its release that it finds, which may be the stock
+    // ISO.
+    if !options.region.exists() {
+        return Err(other_media_error("were not built by cias-builder"));
+    }
     let (payload, site) = preinstall::read_site_region(&options.region)?;
     ensure_booted_build(kernel_args, &payload.build_id)?;
     site_check::ensure_supported(Platform::of(root), "site.toml", &site)?;
@@ -163,15 +167,6 @@ fn prepare(
         answer,
         _lock: lock,
     })
-}
-
-/// Proxmox's initrd mounts the first media of its release that it finds, which may be the stock
-/// ISO.
-fn ensure_region_exists(region: &Path) -> Result<()> {
-    if region.exists() {
-        return Ok(());
-    }
-    Err(other_media_error("were not built by cias-builder"))
 }
 
 fn ensure_booted_build(kernel_args: &KernelArgs, mounted_build: &str) -> Result<()> {

@@ -5,13 +5,14 @@
 )]
 
 use std::fs::File;
-use std::io::{BufRead, BufReader};
-use std::process::{Command, Stdio};
+use std::process::Command;
 
 use anyhow::{Context, Result};
+use cias_host::files;
 use cias_host::outcome::ErrorClass;
 use cias_host::system::Sysroot;
-use cias_host::{failpoint, files};
+
+use crate::install::unattended::watch_installer;
 
 /// Proxmox's own program, whose place our wrapper has taken.
 pub(super) const STOCK_INSTALLER: &str = "/usr/bin/proxmox-auto-installer.vendor";
@@ -27,38 +28,28 @@ pub(super) fn run_installer(root: &Sysroot, answer: &str, show_line: &dyn Fn(&st
     let input =
         File::open(root.path(ANSWER_FILE)).with_context(|| format!("opening {ANSWER_FILE}"))?;
 
-    failpoint::hit("command proxmox-auto-installer before");
-    let mut child = Command::new(root.path(STOCK_INSTALLER))
-        .stdin(input)
-        .stderr(Stdio::piped())
-        .spawn()
-        .with_context(|| format!("starting {STOCK_INSTALLER}"))?;
+    let mut command = Command::new(root.path(STOCK_INSTALLER));
+    command.stdin(input);
 
     let mut last_error: Option<String> = None;
     let mut is_in_error = false;
-    if let Some(messages) = child.stderr.take() {
-        // A read error ends the loop like the end of the output.
-        for line in BufReader::new(messages).split(b'\n').map_while(Result::ok) {
-            let line = String::from_utf8_lossy(&line);
-            log::debug!("{line}");
-            // The installer lists the causes of some errors on the following lines.
-            is_in_error &= line.starts_with("- ");
-            if let Some(progress) = parse_progress(&line) {
-                show_line(&progress);
-            } else if let Some(error) = line.strip_prefix("ERROR: ") {
-                show_line(error);
-                last_error = Some(error.to_owned());
-                is_in_error = true;
-            } else if is_in_error && let Some(error) = &mut last_error {
-                show_line(&line);
-                error.push(' ');
-                error.push_str(&line);
-            }
+    let status = watch_installer("proxmox-auto-installer", &mut command, |line| {
+        log::debug!("{line}");
+        // The installer lists the causes of some errors on the following lines.
+        is_in_error &= line.starts_with("- ");
+        if let Some(progress) = parse_progress(line) {
+            show_line(&progress);
+        } else if let Some(error) = line.strip_prefix("ERROR: ") {
+            show_line(error);
+            last_error = Some(error.to_owned());
+            is_in_error = true;
+        } else if is_in_error && let Some(error) = &mut last_error {
+            show_line(line);
+            error.push(' ');
+            error.push_str(line);
         }
-    }
+    })?;
 
-    let status = child.wait().context("waiting for the installer")?;
-    failpoint::hit("command proxmox-auto-installer after");
     if status.success() {
         return Ok(());
     }

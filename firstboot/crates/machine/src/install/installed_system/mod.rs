@@ -37,7 +37,7 @@ pub(super) fn find(
     let mut carriers = Vec::new();
     let mut carriers_of_build = Vec::new();
     for disk in source.disks()? {
-        if disk.removable || disk.networked || disk.boot_medium {
+        if !disk.is_internal() {
             continue;
         }
         let found = inspect::inspect_disk(system, &disk)?.installations;

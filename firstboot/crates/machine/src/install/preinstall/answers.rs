@@ -36,29 +36,23 @@ pub fn build_answers(
     hardware: &HardwareId,
     tables: &InstallerTables,
 ) -> Result<Answers> {
-    let unsupported = |key: &str, found: &str, wanted: String| {
+    let unsupported = |key: &str, found: &str, wanted: &str| {
         ErrorClass::BadInput.error(format!(
             "site.toml: site.{key}: found {found:?}, which this installer does not have, wanted {wanted}"
         ))
     };
 
     let general = &site.site;
-    let country = tables.country_name(&general.country).ok_or_else(|| {
-        unsupported(
-            "country",
-            &general.country,
-            "a code in /proxmox/country.dat".into(),
-        )
-    })?;
-    let keymap = tables.keyboard(&general.keyboard).ok_or_else(|| {
-        unsupported(
-            "keyboard",
-            &general.keyboard,
-            "a map's id in /proxmox/country.dat".into(),
-        )
-    })?;
+    let Some(country) = tables.country_name(&general.country) else {
+        let wanted = "a code in /proxmox/country.dat";
+        return Err(unsupported("country", &general.country, wanted));
+    };
+    let Some(keymap) = tables.keyboard(&general.keyboard) else {
+        let wanted = "a map's id in /proxmox/country.dat";
+        return Err(unsupported("keyboard", &general.keyboard, wanted));
+    };
     if !tables.has_zone(&general.timezone) {
-        let wanted = "one in /usr/share/zoneinfo/zone.tab, or Etc/UTC".into();
+        let wanted = "one in /usr/share/zoneinfo/zone.tab, or Etc/UTC";
         return Err(unsupported("timezone", &general.timezone, wanted));
     }
 
@@ -101,13 +95,7 @@ pub(super) fn answers_with_codes(
         address: address.to_string(),
         netmask: mask.to_string(),
         gateway: gateway.to_string(),
-        dns: site
-            .network
-            .dns
-            .first()
-            .copied()
-            .unwrap_or(gateway)
-            .to_string(),
+        dns: site.network.dns.first().unwrap_or(&gateway).to_string(),
         late_command: LATE_COMMAND.into(),
     }
 }
@@ -115,40 +103,14 @@ pub(super) fn answers_with_codes(
 /// The host name and link-local address that a server has until the first boot settles its
 /// identity. Both come from a MAC address, so that two servers installed side by side differ.
 fn provisional_identity(hardware: &HardwareId) -> (String, Ipv4Addr) {
-    let mac = hardware
-        .macs
-        .iter()
-        .min()
-        .cloned()
-        .unwrap_or_else(|| "00:00:00:00:00:01".into());
-    let octets: Vec<u8> = mac
-        .split(':')
-        .filter_map(|part| u8::from_str_radix(part, 16).ok())
-        .collect();
-    let from_end = |at: usize| {
-        octets
-            .len()
-            .checked_sub(at)
-            .and_then(|at| octets.get(at))
-            .copied()
-            .unwrap_or(1)
-    };
+    let lowest = hardware.macs.iter().min();
+    let mac = lowest.map_or("00:00:00:00:00:01", String::as_str);
+    let parse = |part| u8::from_str_radix(part, 16).ok();
+    let octet_from_end = |at| mac.rsplit(':').filter_map(parse).nth(at).unwrap_or(1);
+    let [high, middle, low] = [2, 1, 0].map(octet_from_end);
 
-    let address = Ipv4Addr::new(
-        169,
-        254,
-        from_end(2).clamp(1, 254),
-        from_end(1).clamp(1, 254),
-    );
-    (
-        format!(
-            "cias-{:02x}{:02x}{:02x}",
-            from_end(3),
-            from_end(2),
-            from_end(1)
-        ),
-        address,
-    )
+    let address = Ipv4Addr::new(169, 254, middle.clamp(1, 254), low.clamp(1, 254));
+    (format!("cias-{high:02x}{middle:02x}{low:02x}"), address)
 }
 
 #[cfg(test)]

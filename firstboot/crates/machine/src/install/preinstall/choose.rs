@@ -2,6 +2,7 @@
 //! disk.
 
 use std::cmp::Reverse;
+use std::fmt::Display;
 
 use anyhow::Result;
 use cias_host::outcome::ErrorClass;
@@ -45,23 +46,14 @@ pub struct DiskInventory<'a> {
     pub rules: DiskRules,
 }
 
-/// A disk that may be the intended system disk, although it cannot be used or identified now.
-struct DoubtfulDisk {
-    /// The disk's name, and why it is in doubt.
-    description: String,
-    remedy: String,
-}
-
-impl DoubtfulDisk {
-    /// Why no disk was chosen, and what to do about it.
-    fn explain(&self) -> String {
-        format!(
-            "{} may be the disk that is meant, so none is chosen: no disk was touched; \
-             name the system disk by its own serial number (install.disk.serial) or world wide \
-             name (install.disk.wwn) in the site file, {}",
-            self.description, self.remedy
-        )
-    }
+/// Why no disk was chosen, and what to do about it. The disk `name` may be the intended system disk,
+/// although it cannot be used or identified now.
+fn explain_doubt(name: impl Display, reason: &str, remedy: &str) -> String {
+    format!(
+        "{name} ({reason}) may be the disk that is meant, so none is chosen: no disk was touched; \
+         name the system disk by its own serial number (install.disk.serial) or world wide \
+         name (install.disk.wwn) in the site file, {remedy}"
+    )
 }
 
 impl DiskInventory<'_> {
@@ -84,39 +76,26 @@ impl DiskInventory<'_> {
         content
     }
 
-    /// The first internal disk that is in doubt, or else the first that has no block device yet.
-    fn first_doubtful_disk(&self, filter: &DiskFilter) -> Option<DoubtfulDisk> {
-        let internal_disks = self
-            .disks
-            .iter()
-            .filter(|disk| !disk.removable && !disk.networked && !disk.boot_medium);
-        for disk in internal_disks {
-            let (reason, remedy) = if let Some(fault) = self.fault(disk) {
-                (fault, REPAIR_ADVICE.to_owned())
-            } else if !filter.erase_data
+    /// Explains the first internal disk that is in doubt, or else the first without a block device.
+    fn first_doubt(&self, filter: &DiskFilter) -> Option<String> {
+        for disk in self.disks.iter().filter(|disk| disk.is_internal()) {
+            if let Some(fault) = self.fault(disk) {
+                return Some(explain_doubt(disk.path.display(), &fault, REPAIR_ADVICE));
+            }
+            if !filter.erase_data
                 && let Some(reason) = self.protected_boot_disk(disk)
             {
-                (
-                    reason,
-                    format!(
-                        "or set install.disk.erase_data = true, or take that disk out {ERASE_ADVICE}"
-                    ),
-                )
-            } else {
-                continue;
-            };
-            return Some(DoubtfulDisk {
-                description: format!("{} ({reason})", disk.path.display()),
-                remedy,
-            });
+                let remedy = format!(
+                    "or set install.disk.erase_data = true, or take that disk out {ERASE_ADVICE}"
+                );
+                return Some(explain_doubt(disk.path.display(), &reason, &remedy));
+            }
         }
 
         let late_disk = self.late_disks.first()?;
+        let name = format!("the {}", describe_late_disk(late_disk));
         let (reason, remedy) = explain_late_disk(late_disk);
-        Some(DoubtfulDisk {
-            description: format!("the {} ({reason})", describe_late_disk(late_disk)),
-            remedy: remedy.to_owned(),
-        })
+        Some(explain_doubt(name, reason, remedy))
     }
 
     /// Why `disk` cannot be read, identified or written.
@@ -310,16 +289,8 @@ impl DiskChoice {
 /// has one, a disk with data is taken only with the user's consent, and none at all while another
 /// disk is in doubt, since that may be the one that was meant.
 pub fn choose_system_disk(inventory: &DiskInventory, filter: &DiskFilter) -> DiskChoice {
-    let refusals: Vec<(&Disk, Option<String>)> = inventory
-        .disks
-        .iter()
-        .map(|disk| (disk, inventory.refusal(disk, filter)))
-        .collect();
-    let mut candidates: Vec<&Disk> = refusals
-        .iter()
-        .filter(|(_, reason)| reason.is_none())
-        .map(|(disk, _)| *disk)
-        .collect();
+    let mut candidates: Vec<&Disk> = inventory.disks.iter().collect();
+    candidates.retain(|disk| inventory.refusal(disk, filter).is_none());
 
     // The disks come in the order of their names, and the sort is stable: the pick never varies.
     // Of equal disks, one with a system is erased before one with only data.
@@ -348,14 +319,14 @@ pub fn choose_system_disk(inventory: &DiskInventory, filter: &DiskFilter) -> Dis
     } else {
         candidates.iter().all(|disk| is_named_by_id(disk, filter))
     };
-    if !is_certain && let Some(doubt) = inventory.first_doubtful_disk(filter) {
-        picked = Err(doubt.explain());
+    if !is_certain && let Some(doubt) = inventory.first_doubt(filter) {
+        picked = Err(doubt);
     }
     let chosen = picked.as_deref().unwrap_or_default();
 
     let mut table = Vec::new();
-    for (disk, reason) in &refusals {
-        let verdict = match reason {
+    for disk in inventory.disks {
+        let verdict = match inventory.refusal(disk, filter) {
             Some(reason) => format!("refused, {reason}"),
             None if chosen.iter().any(|chosen| chosen.name == disk.name) => {
                 match inventory.content(disk).describe() {

@@ -138,14 +138,7 @@ fn claim_disk<'a>(system: &System, disk: &'a Disk) -> Result<ClaimedDisk<'a>> {
     // writes go to the files opened here, even if the device names change meanwhile.
     let mut file = open_for_writing(system, &disk.path, OFlag::O_EXCL)
         .map_err(|error| busy_error(disk, &error.to_string()))?;
-    let partition_numbers = disk
-        .partitions
-        .iter()
-        .map(|part| part.device_number.as_str());
-    let numbers: Vec<&str> = partition_numbers
-        .chain([disk.device_number.as_str()])
-        .collect();
-    let writers = writers::find_writers(&system.root, &numbers);
+    let writers = writers::find_writers(&system.root, &disk.device_numbers());
     if !writers.is_empty() {
         return Err(busy_error(
             disk,
@@ -203,9 +196,7 @@ fn busy_error(disk: &Disk, why: &str) -> anyhow::Error {
 
 /// Refuses unless the path of a cleared disk still leads to that disk, blank at both ends.
 pub fn ensure_cleared(system: &System, disk: &Disk) -> Result<()> {
-    let mut file = OpenOptions::new()
-        .read(true)
-        .open(system.root.path(&disk.path.to_string_lossy()))
+    let mut file = File::open(system.root.path(&disk.path.to_string_lossy()))
         .with_context(|| format!("opening {}", disk.path.display()))?;
     ensure_device_matches(
         &mut file,

@@ -2,6 +2,8 @@
 //! operating system, or data. In doubt it is data.
 
 use super::inspect::DiskInspection;
+use super::preconditions::is_in_proxmox_group;
+use super::truncate_with_count;
 use crate::facts::disks::{Disk, DiskSignatures, Partition, format_gigabytes};
 use crate::facts::signatures::{Signature, SignatureKind};
 
@@ -107,9 +109,7 @@ pub(crate) fn is_bootable(disk: &Disk) -> bool {
 }
 
 pub(super) fn has_proxmox_group(disk: &Disk) -> bool {
-    disk.signatures()
-        .filter_map(|signature| signature.group.as_ref())
-        .any(|group| group.name == "pve")
+    disk.signatures().any(is_in_proxmox_group)
 }
 
 /// Describes everything that may be somebody's data, with its size.
@@ -131,11 +131,7 @@ fn describe_data(disk: &Disk) -> Vec<String> {
         found.push("partitions that the kernel does not show".to_owned());
     }
 
-    if found.len() > MAX_ITEMS_SHOWN {
-        let more = found.len() - MAX_ITEMS_SHOWN;
-        found.truncate(MAX_ITEMS_SHOWN);
-        found.push(format!("{more} more"));
-    }
+    truncate_with_count(&mut found, MAX_ITEMS_SHOWN);
     found
 }
 
@@ -149,20 +145,11 @@ fn lists_partitions(contents: &DiskSignatures) -> bool {
 
 /// Describes each signature except swap and partition tables, whose partitions count instead.
 fn describe_signatures(contents: &DiskSignatures, size: u64) -> impl Iterator<Item = String> {
-    let is_dataless = |kind| {
-        matches!(
-            kind,
-            SignatureKind::Swap
-                | SignatureKind::Gpt
-                | SignatureKind::DosTable
-                | SignatureKind::WipedGpt
-        )
-    };
-    let with_data = contents
-        .signatures()
-        .iter()
-        .filter(move |found| !is_dataless(found.kind));
-    with_data.map(move |found: &Signature| format!("{found}, {}", format_disk_size(size)))
+    use SignatureKind::{DosTable, Gpt, Swap, WipedGpt};
+
+    let has_data = |found: &&Signature| !matches!(found.kind, Swap | Gpt | DosTable | WipedGpt);
+    let with_data = contents.signatures().iter().filter(has_data);
+    with_data.map(move |found| format!("{found}, {}", format_disk_size(size)))
 }
 
 /// A size in decimal units, as disks are sold: `500.1 GB`, `1.49 TB`.
@@ -179,15 +166,8 @@ fn format_disk_size(bytes: u64) -> String {
 /// plain datastore has neither.
 fn is_esxi(disk: &Disk) -> bool {
     let is_bank = |sector: u64| {
-        let vfat = |part: &Partition| {
-            part.contents
-                .signatures()
-                .iter()
-                .any(|found| found.kind == SignatureKind::Vfat)
-        };
-        disk.partitions
-            .iter()
-            .any(|part| part.start == sector * 512 && vfat(part))
+        let mut parts = disk.partitions.iter();
+        parts.any(|part| part.start == sector * 512 && part.contents.has(SignatureKind::Vfat))
     };
     is_bank(8224) && is_bank(520_224)
 }
@@ -198,6 +178,8 @@ fn is_esxi(disk: &Disk) -> bool {
 /// (docs/dev/facts.md 3). Until it formats them they show old data, which clearing the disk had
 /// already given up. A partition of 512 MiB that a person made ends one MiB later.
 fn is_unfinished_installation(disk: &Disk) -> bool {
+    use SignatureKind::{Ext2, Ext3, Ext4, LvmPv, Unknown};
+
     let extent = |part: &Partition| (part.start, part.start + part.size);
 
     let (start, parts) = match disk.partitions.as_slice() {
@@ -213,19 +195,8 @@ fn is_unfinished_installation(disk: &Disk) -> bool {
 
     is_bootable(disk)
         && extent(boot) == (start, 512 * MIB)
-        && holds_only(
-            boot,
-            &[
-                SignatureKind::Unknown,
-                SignatureKind::Ext2,
-                SignatureKind::Ext3,
-                SignatureKind::Ext4,
-            ],
-        )
-        && rest.is_none_or(|rest| {
-            rest.start == 512 * MIB
-                && holds_only(rest, &[SignatureKind::Unknown, SignatureKind::LvmPv])
-        })
+        && holds_only(boot, &[Unknown, Ext2, Ext3, Ext4])
+        && rest.is_none_or(|rest| rest.start == 512 * MIB && holds_only(rest, &[Unknown, LvmPv]))
 }
 
 /// As [`is_unfinished_installation`], for the installer of Proxmox VE 9.
@@ -251,8 +222,7 @@ fn is_unfinished_esp_installation(disk: &Disk) -> bool {
 
 /// Whether all on the partition is of these `kinds`, and of no volume group but Proxmox's.
 fn holds_only(part: &Partition, kinds: &[SignatureKind]) -> bool {
-    let is_proxmoxs =
-        |found: &Signature| found.group.as_ref().is_none_or(|group| group.name == "pve");
+    let is_proxmoxs = |found: &Signature| found.group.is_none() || is_in_proxmox_group(found);
     part.contents
         .signatures()
         .iter()

@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use super::marker::{self, Installation, MAX_INSTALLATIONS_SHOWN};
 use super::preconditions::{self, PROXMOX_VOLUME_GROUP};
-use super::{guest_volumes, operating_system};
+use super::{guest_volumes, operating_system, truncate_with_count};
 use crate::facts::disks::{Disk, SYSTEM_VOLUME_NAME, device_number};
 use crate::facts::signatures::ext::{self, ExtReader};
 use crate::facts::signatures::fat::FatReader;
@@ -56,18 +56,8 @@ pub struct DiskInspection {
 impl DiskInspection {
     /// Describes the installations, or returns `None` if there surely is none.
     pub fn describe(&self) -> Option<String> {
-        let mut names: Vec<String> = self
-            .installations
-            .iter()
-            .take(MAX_INSTALLATIONS_SHOWN)
-            .map(ToString::to_string)
-            .collect();
-        if self.installations.len() > MAX_INSTALLATIONS_SHOWN {
-            names.push(format!(
-                "{} more",
-                self.installations.len() - MAX_INSTALLATIONS_SHOWN
-            ));
-        }
+        let mut names: Vec<String> = self.installations.iter().map(ToString::to_string).collect();
+        truncate_with_count(&mut names, MAX_INSTALLATIONS_SHOWN);
 
         let found = format!("the finished installation of {}", names.join(" and "));
         match &self.doubt {
@@ -87,20 +77,17 @@ impl DiskInspection {
 /// Inspects every ext, FAT and NTFS file system on the disk, the root volume of a volume group, and
 /// the label of a root pool. Fails only if this program is asked to stop.
 pub fn inspect_disk(system: &System, disk: &Disk) -> Result<DiskInspection> {
-    let whole = disk
-        .contents
-        .signatures()
-        .iter()
-        .map(|found| (&disk.path, &disk.device_number, found));
-    let parts = disk.partitions.iter().flat_map(|part| {
-        part.contents
-            .signatures()
-            .iter()
-            .map(move |found| (&part.path, &part.device_number, found))
+    let mut devices = vec![(&disk.path, &disk.device_number, &disk.contents)];
+    for part in &disk.partitions {
+        devices.push((&part.path, &part.device_number, &part.contents));
+    }
+    let signatures = devices.into_iter().flat_map(|(device, number, contents)| {
+        let found = contents.signatures().iter();
+        found.map(move |signature| (device, number, signature))
     });
 
     let mut result = DiskInspection::default();
-    for (device, number, signature) in whole.chain(parts) {
+    for (device, number, signature) in signatures {
         let kind = signature.kind;
         let inspect: fn(File, &Signature) -> io::Result<DiskInspection> = match kind {
             SignatureKind::Ext2 | SignatureKind::Ext3 | SignatureKind::Ext4 => {
@@ -254,9 +241,7 @@ fn inspect_root_pool(mut device: File, found: &Signature) -> io::Result<DiskInsp
         .comment()
         .unwrap_or_default();
     Ok(DiskInspection {
-        installations: marker::installation_in_comment(&comment)
-            .into_iter()
-            .collect(),
+        installations: Vec::from_iter(marker::installation_in_comment(&comment)),
         ..DiskInspection::default()
     })
 }

@@ -133,7 +133,7 @@ pub struct InstallDecision {
 
 /// Reads the site's region.
 pub fn read_site_region(path: &Path) -> Result<(RegionPayload, Site)> {
-    let bytes = std::fs::read(path).with_context(|| format!("reading {}", path.display()))?;
+    let bytes = files::read(path)?;
     let payload = region::decode(&bytes)?;
     let site = payload.site()?;
     Ok((payload, site))
@@ -233,6 +233,14 @@ pub(crate) fn join_paths(disks: &[Disk]) -> String {
         .map(|disk| disk.path.to_string_lossy())
         .collect();
     paths.join(" and ")
+}
+
+/// Keeps `max_shown` of the `items`, and only counts the others.
+fn truncate_with_count(items: &mut Vec<String>, max_shown: usize) {
+    if items.len() > max_shown {
+        let more = items.drain(max_shown..).count();
+        items.push(format!("{more} more"));
+    }
 }
 
 /// The site's filter for the system disk. `machine` is the server's entry in `[[nodes.machine]]`.

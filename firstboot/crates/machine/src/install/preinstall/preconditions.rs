@@ -8,6 +8,7 @@ use cias_platform::installer::Installer;
 use super::choose::DiskInventory;
 use super::inspect::DiskInspection;
 use super::join_paths;
+use super::marker::Installation;
 use crate::facts::ServerFacts;
 use crate::facts::disks::Disk;
 use crate::facts::signatures::{Signature, SignatureKind};
@@ -203,7 +204,7 @@ pub(crate) fn check_holders(
     )))
 }
 
-fn is_in_proxmox_group(found: &Signature) -> bool {
+pub(super) fn is_in_proxmox_group(found: &Signature) -> bool {
     found
         .group
         .as_ref()
@@ -257,12 +258,7 @@ pub(crate) fn shared_group(mine: &Signature, theirs: &Signature) -> Option<Strin
 pub(crate) fn check_volume_groups(chosen: &[Disk], vgs: &str) -> Result<Vec<String>> {
     let mut own_devices = Vec::new();
     for disk in chosen {
-        own_devices.push(disk.path.to_string_lossy().into_owned());
-        own_devices.extend(
-            disk.partitions
-                .iter()
-                .map(|part| part.path.to_string_lossy().into_owned()),
-        );
+        own_devices.extend(disk.device_paths().map(|path| path.display().to_string()));
         own_devices.extend(disk.holders.iter().map(|name| format!("/dev/{name}")));
     }
 
@@ -352,21 +348,17 @@ pub(crate) fn check_not_installed(
         return Ok(());
     }
 
-    let with_this_build = inspections.iter().find(|(_, inspection)| {
-        inspection
-            .installations
-            .iter()
-            .any(|installation| installation.build.as_deref() == Some(build_id))
-    });
+    let is_this_build = |found: &Installation| found.build.as_deref() == Some(build_id);
+    let with_this_build = inspections
+        .iter()
+        .find(|(_, inspection)| inspection.installations.iter().any(is_this_build));
     let on_chosen_disk = inspections
         .iter()
         .find(|(inspected, _)| inspected.name == disk.name)
         .and_then(|(_, inspection)| inspection.describe());
-    let (carrier, what) = match (with_this_build, on_chosen_disk) {
-        (Some((carrier, _)), _) => (
-            carrier,
-            "the finished installation of this very build".to_owned(),
-        ),
+
+    let (carrier, what) = match (with_this_build, on_chosen_disk.as_deref()) {
+        (Some((carrier, _)), _) => (carrier, "the finished installation of this very build"),
         (None, Some(what)) => (disk, what),
         (None, None) => return Ok(()),
     };

@@ -1,6 +1,8 @@
 //! Checks that a decision still holds after the countdown. Only what a person had time to read and
 //! cancel may be done.
 
+use std::iter::zip;
+
 use cias_host::outcome::ErrorClass;
 
 use super::{InstallDecision, join_paths};
@@ -60,17 +62,12 @@ fn decision_difference(before: &InstallDecision, now: &InstallDecision) -> Optio
 
 /// The first difference between two states of one disk, in words.
 pub(crate) fn disk_difference(before: &Disk, now: &Disk) -> Option<String> {
-    let first_change = labelled_properties(before)
-        .into_iter()
-        .zip(labelled_properties(now))
-        .find(|(was, is)| was != is);
-    match first_change {
-        Some(((what, was), (_, is))) => {
-            Some(format!("its {what}: found {is}, before it was {was}"))
+    for ((what, was), (_, is)) in zip(labelled_properties(before), labelled_properties(now)) {
+        if was != is {
+            return Some(format!("its {what}: found {is}, before it was {was}"));
         }
-        None if before != now => Some("a flag of it, or where something on it lies".into()),
-        None => None,
     }
+    (before != now).then(|| "a flag of it, or where something on it lies".into())
 }
 
 /// The properties of a disk that a message can name, each with its label.

@@ -1,12 +1,10 @@
 //! Finds the processes that write to a raw disk. A virtual machine opens its disk without claiming
 //! it, so the kernel does not keep others away.
 
-use std::os::unix::fs::{FileTypeExt, MetadataExt};
-use std::path::Path;
-
 use cias_host::proc_link;
 use cias_host::system::Sysroot;
-use nix::sys::stat::{major, minor};
+
+use crate::facts::disks::block_device_number;
 
 /// The access mode in the flags of an open file. Zero means read-only.
 const ACCESS_MODE_MASK: u32 = 0o3;
@@ -45,12 +43,7 @@ pub fn find_writers(root: &Sysroot, numbers: &[&str]) -> Vec<String> {
 /// Parses `PID (NAME) STATE PARENT ...`, where the name may contain spaces and brackets.
 fn name_and_parent(line: &str) -> Option<(String, u32)> {
     let (start, rest) = line.rsplit_once(") ")?;
-    let name = start
-        .split_once('(')?
-        .1
-        .chars()
-        .filter(|c| !c.is_control())
-        .collect();
+    let name = start.split_once('(')?.1.replace(char::is_control, "");
     Some((name, rest.split(' ').nth(1)?.parse().ok()?))
 }
 
@@ -60,7 +53,8 @@ fn writes_to_device(root: &Sysroot, pid: &str, fd: &str, numbers: &[&str]) -> bo
     if !proc_link::target(&link).is_some_and(|target| target.starts_with("/dev")) {
         return false;
     }
-    if !block_device_number(&link).is_some_and(|found| numbers.contains(&found.as_str())) {
+    let number = link.metadata().ok().and_then(|it| block_device_number(&it));
+    if !number.is_some_and(|found| numbers.contains(&found.as_str())) {
         return false;
     }
 
@@ -72,14 +66,6 @@ fn writes_to_device(root: &Sysroot, pid: &str, fd: &str, numbers: &[&str]) -> bo
     flags
         .and_then(|flags| u32::from_str_radix(flags.trim(), 8).ok())
         .is_none_or(|flags| flags & ACCESS_MODE_MASK != 0)
-}
-
-fn block_device_number(link: &Path) -> Option<String> {
-    let metadata = std::fs::metadata(link).ok()?;
-    metadata
-        .file_type()
-        .is_block_device()
-        .then(|| format!("{}:{}", major(metadata.rdev()), minor(metadata.rdev())))
 }
 
 #[cfg(test)]

@@ -86,64 +86,45 @@ pub fn forecast_install(
 /// has one.
 pub fn disks_at_boot(survey: &Survey) -> Vec<Disk> {
     let mapper_uuid = |name: &str| survey.installer.mapper_uuids.get(name).cloned();
-    let has_udev = survey
-        .report
-        .disks
-        .iter()
-        .any(|disk| disk.udev_error.is_none());
+    let mut disks = survey.report.disks.clone();
+    let has_udev = disks.iter().any(|disk| disk.udev_error.is_none());
 
-    let as_at_boot = |disk: &Disk| {
-        let mut holders = disk.holders.clone();
-        holders.retain(|name| preconditions::can_be_stopped(name, mapper_uuid));
-        let sibling_disks = if holders.is_empty() {
-            Vec::new()
-        } else {
-            disk.sibling_disks.clone()
-        };
-        let udev_error = if has_udev {
-            disk.udev_error.clone()
-        } else {
-            None
-        };
-        Disk {
-            system: false,
-            swap: false,
-            mounts: Vec::new(),
-            holders,
-            sibling_disks,
-            udev_error,
-            ..disk.clone()
+    for disk in &mut disks {
+        disk.system = false;
+        disk.swap = false;
+        disk.mounts.clear();
+        disk.holders
+            .retain(|name| preconditions::can_be_stopped(name, mapper_uuid));
+        if disk.holders.is_empty() {
+            disk.sibling_disks.clear();
         }
-    };
-    survey.report.disks.iter().map(as_at_boot).collect()
+        if !has_udev {
+            disk.udev_error = None;
+        }
+    }
+    disks
 }
 
 /// What `vgs` would print in the installer. The surveyed system may have listed groups on devices
 /// that the installer lacks, or its LVM configuration may have hidden some.
 fn predict_vgs_output(survey: &Survey, disks: &[Disk]) -> String {
-    let paths = disks.iter().flat_map(|disk| {
-        std::iter::once(&disk.path).chain(disk.partitions.iter().map(|part| &part.path))
-    });
+    let paths = disks.iter().flat_map(Disk::device_paths);
     let paths: BTreeSet<_> = paths.filter_map(|path| path.to_str()).collect();
-    let exists_in_installer = |line: &&String| {
-        line.split_once(',')
-            .is_some_and(|(_, device)| paths.contains(device) || device.starts_with("/dev/md"))
-    };
 
-    let from_vgs = survey
-        .installer
-        .physical_volumes
-        .iter()
-        .flatten()
-        .filter(exists_in_installer)
-        .cloned();
-    let from_signatures = disks.iter().flat_map(|disk| {
-        preconditions::volume_groups_on(disk)
-            .map(|group| format!("{group},{}", disk.path.display()))
-    });
-
-    let lines: BTreeSet<String> = from_vgs.chain(from_signatures).collect();
-    lines.into_iter().collect::<Vec<_>>().join("\n")
+    let mut lines = BTreeSet::new();
+    for line in survey.installer.physical_volumes.iter().flatten() {
+        if let Some((_, device)) = line.split_once(',')
+            && (paths.contains(device) || device.starts_with("/dev/md"))
+        {
+            lines.insert(line.clone());
+        }
+    }
+    for disk in disks {
+        for group in preconditions::volume_groups_on(disk) {
+            lines.insert(format!("{group},{}", disk.path.display()));
+        }
+    }
+    Vec::from_iter(lines).join("\n")
 }
 
 #[cfg(test)]

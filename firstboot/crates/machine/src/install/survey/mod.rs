@@ -79,13 +79,10 @@ fn inspect_disks(system: &System, disks: &[Disk]) -> Result<BTreeMap<String, Dis
 /// A server without LVM is not an error, since it may run any Linux.
 fn physical_volumes(system: &System) -> Result<Option<Vec<String>>> {
     match system.runner.run(&preinstall::list_volume_groups()) {
-        Ok(output) => Ok(Some(
-            output
-                .stdout
-                .lines()
-                .map(|line| line.trim().to_owned())
-                .collect(),
-        )),
+        Ok(output) => {
+            let lines = output.stdout.lines().map(|line| line.trim().to_owned());
+            Ok(Some(lines.collect()))
+        }
         Err(error) if ErrorClass::of(&error) == ErrorClass::Interrupted => Err(error),
         Err(error) => {
             log::debug!("cannot list the volume groups: {error:#}");
@@ -95,13 +92,11 @@ fn physical_volumes(system: &System) -> Result<Option<Vec<String>>> {
 }
 
 fn device_mapper_uuids(system: &System, disks: &[Disk]) -> BTreeMap<String, String> {
-    let holders = disks.iter().flat_map(|disk| &disk.holders);
-    holders
-        .filter_map(|name| {
-            Some((
-                name.clone(),
-                preinstall::device_mapper_uuid(&system.root, name)?,
-            ))
-        })
-        .collect()
+    let mut uuids = BTreeMap::new();
+    for name in disks.iter().flat_map(|disk| &disk.holders) {
+        if let Some(uuid) = preinstall::device_mapper_uuid(&system.root, name) {
+            uuids.insert(name.clone(), uuid);
+        }
+    }
+    uuids
 }
