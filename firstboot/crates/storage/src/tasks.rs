@@ -50,7 +50,7 @@ pub fn of_node(root: &Sysroot) -> Vec<Task> {
             "disks",
             DISK_CHECK_INTERVAL,
             DiskWatcher::default(),
-            |watcher, node| watcher.check(node.root),
+            DiskWatcher::check,
         ),
         Task::new("ceph-drain", noout::CHECK_INTERVAL, cancel_drain).only_if(may_have_ceph),
         Task::with(

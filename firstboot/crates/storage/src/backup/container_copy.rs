@@ -6,11 +6,9 @@
 
 use anyhow::{Context, Result};
 use cias_host::system::Sysroot;
-use nix::errno::Errno;
-use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use super::reserve::{has_reserve, report_stopped_backup};
+use super::reserve::{has_reserve, report_stopped_backup, terminate};
 
 const TEMPORARY_DIR: &str = "/var/tmp";
 
@@ -34,13 +32,8 @@ pub(crate) fn stop_if_space_is_short(root: &Sysroot) -> Result<()> {
         }
 
         for writer in writers {
-            match kill(writer, Signal::SIGTERM) {
-                // The processes of one rsync end together.
-                Ok(()) | Err(Errno::ESRCH) => {}
-                Err(error) => {
-                    return Err(error).with_context(|| format!("stopping the copy to {copy}"));
-                }
-            }
+            // The processes of one rsync end together.
+            terminate(writer).with_context(|| format!("stopping the copy to {copy}"))?;
         }
         report_stopped_backup(
             root,

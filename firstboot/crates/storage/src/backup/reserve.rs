@@ -12,7 +12,8 @@ use cias_notify::Event;
 use cias_notify::event::EventKind;
 use cias_platform::guests::{BACKUP_PROGRAM, GuestKind};
 use cias_platform::programs::quiet_runner;
-use nix::sys::signal::{Signal, killpg};
+use nix::errno::Errno;
+use nix::sys::signal::{Signal, kill, killpg};
 use nix::sys::statvfs::statvfs;
 use nix::unistd::Pid;
 
@@ -59,18 +60,11 @@ pub(crate) fn keep_shared_reserve_free(root: &Sysroot, was_short: &Cell<bool>) -
         && running_backup(root).is_some()
         && !has_reserve(root, MFS_MOUNT_POINT)?;
     let is_lasting = record_shortage(was_short, is_short);
-    if !is_lasting {
-        return Ok(());
+    if is_lasting && let Some((task, name)) = shared_backup_to_stop(root) {
+        let subject = "a backup was stopped before it filled MooseFS";
+        stop_backup(root, task, name, subject)?;
     }
-    let Some((task, name)) = shared_backup_to_stop(root) else {
-        return Ok(());
-    };
-    stop_backup(
-        root,
-        task,
-        name,
-        "a backup was stopped before it filled MooseFS",
-    )
+    Ok(())
 }
 
 /// Returns whether space was short twice in a row. One measurement proves nothing: it waits during a
@@ -96,6 +90,14 @@ fn stop_backup(root: &Sysroot, task: Pid, name: String, subject: &str) -> Result
 
     let remedy = "add a data disk, back up to a NAS, or free some space";
     report_stopped_backup(root, name, subject, remedy)
+}
+
+/// Sends `SIGTERM` to a process that may have ended by now.
+pub(super) fn terminate(process: Pid) -> nix::Result<()> {
+    match kill(process, Signal::SIGTERM) {
+        Err(Errno::ESRCH) => Ok(()),
+        result => result,
+    }
 }
 
 pub(crate) fn report_stopped_backup(

@@ -12,12 +12,11 @@ use anyhow::{Context, Result};
 use cias_host::files;
 use cias_host::system::Sysroot;
 use cias_platform::json_file::{JsonFile, Lenient};
-use nix::errno::Errno;
-use nix::sys::signal::{Signal, kill};
 use nix::sys::statvfs::statvfs;
 use nix::unistd::Pid;
 
 use super::archive_names;
+use super::reserve::terminate;
 use crate::definitions::config::LOCAL_BACKUP_DIR;
 
 /// A monitor of Ceph warns when less than 30 % of its disk is free.
@@ -47,10 +46,7 @@ pub(super) fn skip_guest_if_space_is_short(root: &Sysroot, min_percent: u64) -> 
 
         // The file goes first, so that vzdump cannot take a truncated archive for a finished one.
         files::remove(&root.path(&path))?;
-        match kill(compressor, Signal::SIGTERM) {
-            Ok(()) | Err(Errno::ESRCH) => {}
-            Err(error) => return Err(error).with_context(|| format!("stopping the backup {name}")),
-        }
+        terminate(compressor).with_context(|| format!("stopping the backup {name}"))?;
         log::warn!("{name} is skipped: less than {min_percent} % of the system disk is free");
 
         let mut skipped = SKIPPED_BACKUPS_FILE.read_or_default(root);
@@ -93,6 +89,7 @@ mod tests {
     use std::process::{Command, Stdio};
 
     use cias_host::testing::Tree;
+    use nix::sys::signal::Signal;
 
     use super::*;
 

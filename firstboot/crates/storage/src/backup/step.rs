@@ -93,27 +93,24 @@ impl Step for KeepGatewayArchive {
             return Ok(StepFinding::done());
         }
 
+        let cron_file = GATEWAY_BACKUP_CRON.path;
         let mut finding = StepFinding::done();
         if !self.has_gateway {
             if GATEWAY_BACKUP_CRON.is_present(root)? {
-                finding.todo.push(format!(
-                    "take our line out of {}: the site has no gateway",
-                    GATEWAY_BACKUP_CRON.path
-                ));
+                let todo = format!("take our line out of {cron_file}: the site has no gateway");
+                finding.todo.push(todo);
             }
             return Ok(finding);
         }
 
         if GATEWAY_BACKUP_CRON.needs_update(root)? {
-            finding.todo.push(format!(
-                "write {}: the newest archive is taken on Mondays at 04:00",
-                GATEWAY_BACKUP_CRON.path
-            ));
+            let todo =
+                format!("write {cron_file}: the newest archive is taken on Mondays at 04:00");
+            finding.todo.push(todo);
         }
         if needs_first_copy(root) {
-            finding
-                .todo
-                .push(format!("fetch {LOCAL_GATEWAY_ARCHIVE} in the background"));
+            let todo = format!("fetch {LOCAL_GATEWAY_ARCHIVE} in the background");
+            finding.todo.push(todo);
         }
         Ok(finding)
     }

@@ -11,7 +11,7 @@ use cias_state::journal;
 
 use super::removal::OsdRemoval;
 use super::setup::osds::{self, OsdInventory};
-use crate::disks::addition::refusal;
+use crate::disks::addition::{refusal, require_erasable};
 use crate::disks::list::{DiskList, ListedDisk};
 use crate::disks::osd_disks::{OsdDisk, OsdDiskState};
 use crate::disks::record::DiskRecord;
@@ -187,23 +187,12 @@ pub struct OsdAddition {
 impl OsdAddition {
     pub fn plan(system: &System, site: &Site, target: &str, may_wipe: bool) -> Result<Self> {
         let disks = NodeDisks::read(system, site)?;
-        let PlannedDisk { disk, verdict, .. } = disks.find(system, target)?;
+        let planned = disks.find(system, target)?;
+        let disk = &planned.disk;
         let kept_ids = disks.used_ids(disk);
         if kept_ids.is_empty() {
             disks.require_no_dependants(disk, target)?;
-        }
-        match verdict {
-            _ if !kept_ids.is_empty() => {}
-            DiskVerdict::Format if may_wipe || disk.is_blank_or_wiped() => {}
-            DiskVerdict::System => return Err(refusal(target, "it holds the system")),
-            DiskVerdict::Refuse(reason) => return Err(refusal(target, reason)),
-            DiskVerdict::Format | DiskVerdict::Reuse { .. } => {
-                let why = format!(
-                    "it is not blank ({}); --wipe would overwrite it",
-                    describe_contents(disk)
-                );
-                return Err(refusal(target, &why));
-            }
+            require_erasable(planned, target, may_wipe)?;
         }
         let mut weightless_ids = kept_ids.clone();
         weightless_ids.retain(|id| disks.weightless_ids.contains(id));
@@ -286,12 +275,8 @@ impl OsdDiskRemoval {
 
         let disk = &disks.find(system, target)?.disk;
         disks.require_no_dependants(disk, target)?;
-        let ids: Vec<OsdId> = disks
-            .inventory
-            .osds_on(disk)
-            .iter()
-            .map(|osd| osd.id)
-            .collect();
+        let on_disk = disks.inventory.osds_on(disk);
+        let ids: Vec<OsdId> = on_disk.iter().map(|osd| osd.id).collect();
         let osds = if ids.is_empty() {
             require_waiting(
                 system,

@@ -108,11 +108,8 @@ pub fn write_problem(status: &CephStatus) -> Option<Problem> {
         return Some(blocked(&why).with_state(if is_brief { Pending } else { Failed }));
     }
     let why = status.complaints(SLOW_CHECKS)?;
-    Some(problem(
-        Warning,
-        "ceph-slow",
-        format!("Ceph is slow: {why}; check its disks and its network"),
-    ))
+    let message = format!("Ceph is slow: {why}; check its disks and its network");
+    Some(problem(Warning, "ceph-slow", message))
 }
 
 impl CephView<'_> {
@@ -154,25 +151,22 @@ impl CephView<'_> {
     /// itself calls that healthy.
     fn idle_osds(&self) -> Vec<Problem> {
         let is_moving = self.status.groups_in(HEALING_STATES) > 0;
-        let describe = |id| {
+        let state = if is_moving { Pending } else { Warning };
+        let is_idle = |osd: &Osd| osd.is_up() && !(osd.is_in() && self.crush.has_weight(osd.id));
+
+        let mut problems = Vec::new();
+        for id in self.map.ids_where(is_idle) {
             let node = self.daemons.host_of(id).unwrap_or("an unknown node");
             let message = format!(
                 "Ceph's osd.{id} on {node} takes no data, because it is out or has no weight: finish its removal, or take it back"
             );
-            let state = if is_moving { Pending } else { Warning };
-            let found = problem(state, format!("ceph-idle-osd:{id}"), message);
-            let found = found.with_command("ceph osd tree");
+            let mut found = problem(state, format!("ceph-idle-osd:{id}"), message);
             if self.is_away(node) {
-                return self.explained_by(node, found);
+                found = self.explained_by(node, found);
             }
-            found
-        };
-        let is_idle = |osd: &Osd| osd.is_up() && !(osd.is_in() && self.crush.has_weight(osd.id));
-        self.map
-            .ids_where(is_idle)
-            .into_iter()
-            .map(describe)
-            .collect()
+            problems.push(found.with_command("ceph osd tree"));
+        }
+        problems
     }
 
     /// Ceph calls itself healthy once it has replaced the copies of a dead OSD, so the map decides.
@@ -201,17 +195,14 @@ impl CephView<'_> {
     }
 
     fn new_osds(&self) -> Vec<Problem> {
-        let describe = |id| {
+        let mut problems = Vec::new();
+        for id in self.map.ids_where(Osd::has_never_run) {
             let message = format!(
                 "Ceph's new osd.{id} has not started yet: if no disk has it, run `ceph osd purge {id}`"
             );
-            problem(Pending, format!("ceph-osd:{id}"), message)
-        };
-        self.map
-            .ids_where(Osd::has_never_run)
-            .into_iter()
-            .map(describe)
-            .collect()
+            problems.push(problem(Pending, format!("ceph-osd:{id}"), message));
+        }
+        problems
     }
 
     fn copies(&self) -> Option<Problem> {
@@ -227,11 +218,8 @@ impl CephView<'_> {
         if status.groups_in(HEALING_STATES) > 0
             || status.groups_in(&["undersized", "degraded"]) == 0
         {
-            return Some(problem(
-                Pending,
-                "ceph-copies",
-                format!("Ceph is moving or copying data: {why}"),
-            ));
+            let message = format!("Ceph is moving or copying data: {why}");
+            return Some(problem(Pending, "ceph-copies", message));
         }
 
         let message = format!(

@@ -144,11 +144,7 @@ impl NooutKeeper {
 
         let mut nodes = BTreeSet::from_iter(recorded);
         nodes.extend(pmxcfs::node_names(root));
-        let results: Vec<_> = nodes
-            .iter()
-            .map(|node| self.update_node(system, node, now))
-            .collect();
-        outcome::join_errors(results)
+        outcome::join_errors(nodes.iter().map(|node| self.update_node(system, node, now)))
     }
 
     fn update_node(&mut self, system: &System, node: &str, now: Duration) -> Result<()> {

@@ -375,18 +375,9 @@ pub(super) fn local_with_images(found: &BTreeMap<String, Storage>) -> Option<Wan
 
 /// The content types `found`, with those added and removed in which `new` differs from `old`.
 pub fn merged_content(found: Option<&String>, old: Option<&String>, new: &str) -> String {
-    let [found, old, new] = [
-        found.map(String::as_str),
-        old.map(String::as_str),
-        Some(new),
-    ]
-    .map(|list| {
-        // Proxmox VE refuses `none` beside other types.
-        let types = list.unwrap_or_default().split(',').map(str::trim);
-        types
-            .filter(|name| !["", "none"].contains(name))
-            .collect::<Vec<_>>()
-    });
+    let found = found.map_or_default(|list| content_types(list));
+    let old = old.map_or_default(|list| content_types(list));
+    let new = content_types(new);
 
     let ours = new
         .iter()
@@ -399,6 +390,12 @@ pub fn merged_content(found: Option<&String>, old: Option<&String>, new: &str) -
         return "none".to_owned();
     }
     types.join(",")
+}
+
+/// The types in `list`, without `none`, which Proxmox VE refuses beside others.
+fn content_types(list: &str) -> Vec<&str> {
+    let types = list.split(',').map(str::trim);
+    types.filter(|name| !["", "none"].contains(name)).collect()
 }
 
 /// A warning for each NAS that is defined but disabled: by a person, or because the power failed

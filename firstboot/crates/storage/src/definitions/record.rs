@@ -3,12 +3,12 @@
 
 use anyhow::Result;
 use cias_host::system::Sysroot;
-use cias_platform::pmxcfs;
+use cias_platform::json_file::{JsonFile, Strict};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 pub(crate) struct AppliedRecord<T> {
-    path: &'static str,
+    file: JsonFile<T, Strict>,
     is_stored: bool,
     pub(crate) applied: T,
 }
@@ -20,9 +20,10 @@ impl<T: Serialize + DeserializeOwned + PartialEq> AppliedRecord<T> {
         path: &'static str,
         infer: impl FnOnce() -> Result<T>,
     ) -> Result<Self> {
-        let stored = root.try_read_json(path)?;
+        let file = JsonFile::<T, Strict>::shared(path);
+        let stored = file.read(root)?;
         Ok(Self {
-            path,
+            file,
             is_stored: stored.is_some(),
             applied: stored.map_or_else(infer, Ok)?,
         })
@@ -34,12 +35,12 @@ impl<T: Serialize + DeserializeOwned + PartialEq> AppliedRecord<T> {
         if self.is_stored {
             return Ok(());
         }
-        self.write(root, &self.applied)
+        self.file.write(root, &self.applied)
     }
 
     /// What is to do if nothing but the record lags behind `new`.
     pub(crate) fn todo(&self, new: &T) -> Option<String> {
-        (!self.is_stored || self.applied != *new).then(|| format!("write {}", self.path))
+        (!self.is_stored || self.applied != *new).then(|| format!("write {}", self.file))
     }
 
     /// This comes after the change, so that an interrupted one is repeated.
@@ -47,10 +48,6 @@ impl<T: Serialize + DeserializeOwned + PartialEq> AppliedRecord<T> {
         if self.applied == *new {
             return Ok(());
         }
-        self.write(root, new)
-    }
-
-    fn write(&self, root: &Sysroot, value: &T) -> Result<()> {
-        pmxcfs::write_shared(&root.path(self.path), serde_json::to_vec(value)?)
+        self.file.write(root, new)
     }
 }

@@ -84,24 +84,15 @@ fn plan_storages(
         ));
     }
 
-    let backup_storage = site
-        .backup
-        .storage
-        .as_deref()
-        .unwrap_or(BackupStorages::new(backs_up_locally).guests);
+    let default_storage = BackupStorages::new(backs_up_locally).guests;
+    let target = site.backup.storage.as_deref().unwrap_or(default_storage);
     let vzdump_conf = files::read_editable(&root.path(VZDUMP_CONF))?.unwrap_or_default();
-    config::plan_limits(
-        api,
-        site,
-        backup_storage,
-        &found,
-        &OtherLimits {
-            vzdump_conf: &vzdump_conf,
-            jobs: &defined_jobs(root)?,
-        },
-        &record.applied,
-        &mut plan,
-    );
+    let others = OtherLimits {
+        vzdump_conf: &vzdump_conf,
+        jobs: &defined_jobs(root)?,
+    };
+    let applied = &record.applied;
+    config::plan_limits(api, site, target, &found, &others, applied, &mut plan);
     Ok((record, plan))
 }
 

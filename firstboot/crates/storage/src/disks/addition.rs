@@ -56,6 +56,20 @@ pub(crate) fn refusal(target: &str, why: &str) -> anyhow::Error {
     ErrorClass::Refused.error(format!("refused: {target} is left alone: {why}"))
 }
 
+/// Refuses unless `cias disk add` may erase the disk `target`.
+pub(crate) fn require_erasable(planned: &PlannedDisk, target: &str, may_wipe: bool) -> Result<()> {
+    match &planned.verdict {
+        DiskVerdict::System => Err(refusal(target, "it holds the system")),
+        DiskVerdict::Refuse(reason) => Err(refusal(target, reason)),
+        DiskVerdict::Format if may_wipe || planned.disk.is_blank_or_wiped() => Ok(()),
+        DiskVerdict::Format | DiskVerdict::Reuse { .. } => {
+            let contents = describe_contents(&planned.disk);
+            let why = format!("it is not blank ({contents}); --wipe would overwrite it");
+            Err(refusal(target, &why))
+        }
+    }
+}
+
 impl DataDisks {
     /// Plans to make a data disk of `target`: a whole disk, or a mount point below `/data`.
     pub fn plan_addition(
@@ -108,15 +122,9 @@ impl DataDisks {
             _ if is_in_use => AdditionAction::AlreadyInUse,
             DiskVerdict::Reuse { uuid, .. } => AdditionAction::TakeBack(uuid.clone()),
             _ if is_mount_point => AdditionAction::HandOver,
-            DiskVerdict::System => return Err(refusal(target, "it holds the system")),
-            DiskVerdict::Refuse(reason) => return Err(refusal(target, reason)),
-            DiskVerdict::Format if disk.is_blank_or_wiped() || may_wipe => AdditionAction::Format,
-            DiskVerdict::Format => {
-                let why = format!(
-                    "it is not blank ({}); --wipe would overwrite it",
-                    describe_contents(disk)
-                );
-                return Err(refusal(target, &why));
+            _ => {
+                require_erasable(&planned, target, may_wipe)?;
+                AdditionAction::Format
             }
         };
 

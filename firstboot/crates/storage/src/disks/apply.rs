@@ -122,47 +122,35 @@ fn bytes_per_inode(size: u64, settings: &cias_site::DisksConfig) -> u64 {
 
 /// Adds the disks of `plan` that have one of our file systems to fstab, and mounts them.
 pub(crate) fn mount_disks(system: &System, plan: &[PlannedDisk]) -> Result<BatchOutcome> {
-    let original = system.root.read_text("/etc/fstab")?;
-    let mut fstab = Fstab::parse(&original);
-    let options = capabilities::of(&system.root).data_disk_fstab_options;
-    let mut outcome = BatchOutcome::default();
-    let ours = || {
-        plan.iter()
-            .filter(|planned| matches!(planned.verdict, DiskVerdict::Reuse { .. }))
-    };
+    let root = &system.root;
+    let mut fstab = Fstab::read(root)?;
+    let original = fstab.text().to_owned();
+    let options = capabilities::of(root).data_disk_fstab_options;
 
-    for planned in ours() {
+    let mut unmounted = Vec::new();
+    for planned in plan {
         if let (DiskVerdict::Reuse { uuid, .. }, Some(name), Some(mount_point)) =
             (&planned.verdict, &planned.name, planned.mount_point())
         {
             // This also sets the mode, which fails on a disk that has had errors.
             if !planned.is_mounted() {
-                files::create_dir(&system.root.path(&mount_point), 0o755)?;
+                files::create_dir(&root.path(&mount_point), 0o755)?;
+                unmounted.push((planned, mount_point));
             }
-            fstab.add(
-                uuid,
-                name,
-                mount_type(&system.root, planned.filesystem),
-                options,
-            );
+            fstab.add(uuid, name, mount_type(root, planned.filesystem), options);
         }
     }
     if fstab.text() != original {
-        files::rewrite(
-            &system.root.path("/etc/fstab"),
-            files::encode_lossless(fstab.text()),
-        )?;
+        fstab.write(root)?;
     }
 
-    for planned in ours().filter(|planned| !planned.is_mounted()) {
-        let Some(mount_point) = planned.mount_point() else {
-            continue;
-        };
+    let mut outcome = BatchOutcome::default();
+    for (planned, mount_point) in unmounted {
         if let Err(error) = mount(system, planned, &mount_point, "noatime") {
             outcome.record_failure(planned, &format!("mounted at {mount_point}"), error);
         }
     }
-    migrations::record_ext4_drivers(&system.root, &fstab)?;
+    migrations::record_ext4_drivers(root, &fstab)?;
     Ok(outcome)
 }
 
@@ -198,7 +186,7 @@ pub(super) fn mount(
 
 /// Runs the [`ErrorTask`] of each disk of `plan` that has one.
 pub(crate) fn handle_errors(system: &System, plan: &[PlannedDisk]) -> Result<BatchOutcome> {
-    let fstab = Fstab::parse(&system.root.read_text("/etc/fstab")?);
+    let fstab = Fstab::read(&system.root)?;
     let mut outcome = BatchOutcome::default();
     for planned in plan {
         let Some(task) = ErrorTask::of(&system.root, &fstab, planned) else {

@@ -12,16 +12,15 @@ use anyhow::Result;
 use cias_host::outcome::ErrorClass;
 use cias_host::runner::Command;
 use cias_host::system::{Sysroot, System};
-use cias_host::{files, logging, mounts};
+use cias_host::{logging, mounts};
 use cias_platform::capabilities;
 use cias_site::DataFilesystem;
 use cias_state::step::{Step, StepFinding};
 
 use super::data_mount_points;
-use super::fstab::{Fstab, FstabEntry};
+use super::fstab::{FSTAB_FILE, Fstab};
 use crate::migrations;
 
-const FSTAB_FILE: &str = "/etc/fstab";
 const BARRIERS_ON: &str = "barrier=1";
 
 /// The file systems that Proxmox's installer makes.
@@ -48,7 +47,7 @@ struct MissingBarriers {
 impl MissingBarriers {
     fn read(root: &Sysroot) -> Result<Self> {
         let is_default = capabilities::of(root).has_ext3_barriers_by_default;
-        let fstab = Fstab::parse(&root.read_text(FSTAB_FILE)?);
+        let fstab = Fstab::read(root)?;
         let mounts = mounts::all(root);
         let mut points = Vec::from(SYSTEM_MOUNT_POINTS.map(String::from));
         points.extend(data_mount_points(root)?);
@@ -58,14 +57,11 @@ impl MissingBarriers {
             ..Self::default()
         };
         for point in points {
-            if let Some(FstabEntry {
-                fs_type, options, ..
-            }) = fstab.entry(&point)
-            {
-                match barrier_setting(options) {
+            if let Some(entry) = fstab.entry(&point) {
+                match barrier_setting(entry.options) {
                     Some(false) => continue,
                     None if missing.wrong_driver.contains(&point) => {}
-                    None if fs_type == "ext3" && !is_default => {
+                    None if entry.fs_type == "ext3" && !is_default => {
                         missing.in_fstab.push(point.clone());
                     }
                     _ => {}
@@ -133,14 +129,14 @@ fn turn_on(system: &System) -> Result<Vec<String>> {
     // The remounts come first, so that the new fstab is flushed too.
     let warnings = remount(system, &missing.mounted)?;
     if !missing.in_fstab.is_empty() || !missing.wrong_driver.is_empty() {
-        let mut fstab = Fstab::parse(&root.read_text(FSTAB_FILE)?);
+        let mut fstab = Fstab::read(root)?;
         for point in &missing.in_fstab {
             fstab.add_option(point, BARRIERS_ON);
         }
         for point in &missing.wrong_driver {
             fstab.set_type(point, DataFilesystem::Ext4);
         }
-        files::rewrite(&root.path(FSTAB_FILE), files::encode_lossless(fstab.text()))?;
+        fstab.write(root)?;
         migrations::record_ext4_drivers(root, &fstab)?;
     }
     Ok(warnings)
@@ -160,27 +156,22 @@ impl Step for WriteBarriersStep {
 
     fn check(&self, system: &System) -> Result<StepFinding> {
         let missing = MissingBarriers::read(&system.root)?;
-        let mut finding = StepFinding::default();
+        let mut todo = Vec::new();
+        let mut warnings = Vec::new();
         if self.has_remounted.get() {
-            finding.warnings = warnings(&system.root)?;
+            warnings = self::warnings(&system.root)?;
         } else {
             for point in missing.mounted {
-                finding
-                    .todo
-                    .push(format!("remount {point} with {BARRIERS_ON}"));
+                todo.push(format!("remount {point} with {BARRIERS_ON}"));
             }
         }
         for point in missing.in_fstab {
-            finding
-                .todo
-                .push(format!("add {BARRIERS_ON} to {point} in {FSTAB_FILE}"));
+            todo.push(format!("add {BARRIERS_ON} to {point} in {FSTAB_FILE}"));
         }
         for point in missing.wrong_driver {
-            finding
-                .todo
-                .push(format!("give {point} the type ext4 in {FSTAB_FILE}"));
+            todo.push(format!("give {point} the type ext4 in {FSTAB_FILE}"));
         }
-        Ok(finding)
+        Ok(StepFinding { todo, warnings })
     }
 
     fn apply(&self, system: &System) -> Result<Vec<String>> {

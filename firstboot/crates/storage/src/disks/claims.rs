@@ -73,23 +73,16 @@ fn describe_match(root: &Sysroot, device: &DeviceName, disk: &Disk) -> Option<St
     match device {
         // Any other path may lie on a mount that hangs.
         DeviceName::Path(path) if !path.starts_with("/dev/") => None,
-        DeviceName::Path(path) if root.path(path).exists() => {
-            let partitions = disk.partitions.iter().map(|part| &part.path);
-            let mut nodes = partitions.chain([&disk.path]);
-            nodes
-                .any(|node| is_same_device(root, path, node))
-                .then(|| format!("it as {path}"))
-        }
+        DeviceName::Path(path) if root.path(path).exists() => disk
+            .device_paths()
+            .any(|node| is_same_device(root, path, node))
+            .then(|| format!("it as {path}")),
         DeviceName::Path(path) => {
             may_appear_on(path, disk).then(|| format!("{path}, which is missing and may be on it"))
         }
         DeviceName::Number(number) => {
-            let is_partition = disk
-                .partitions
-                .iter()
-                .any(|part| part.device_number == *number);
-            (is_partition || disk.device_number == *number)
-                .then(|| format!("it as device {number}"))
+            let is_its_number = disk.device_numbers().contains(&number.as_str());
+            is_its_number.then(|| format!("it as device {number}"))
         }
         DeviceName::Group(name) => disk
             .signatures()

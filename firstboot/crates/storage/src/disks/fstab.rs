@@ -4,10 +4,14 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use anyhow::Result;
 use cias_host::files;
+use cias_host::system::Sysroot;
 use cias_machine::data_disks::{DATA_DIR, data_name};
 use cias_machine::facts::signatures;
 use cias_site::DataFilesystem;
+
+pub(super) const FSTAB_FILE: &str = "/etc/fstab";
 
 pub(crate) struct Fstab {
     text: String,
@@ -31,17 +35,21 @@ impl Fstab {
         }
     }
 
+    pub(crate) fn read(root: &Sysroot) -> Result<Self> {
+        Ok(Self::parse(&root.read_text(FSTAB_FILE)?))
+    }
+
+    pub(crate) fn write(&self, root: &Sysroot) -> Result<()> {
+        files::rewrite(&root.path(FSTAB_FILE), files::encode_lossless(&self.text))
+    }
+
     /// The directory names below [`DATA_DIR`] that are in use, by UUID.
     pub(crate) fn data_disk_names(&self) -> BTreeMap<String, String> {
         let entry = |line: &str| {
             let mut fields = line.split_ascii_whitespace();
             let uuid = fields.next()?.strip_prefix("UUID=")?.replace('"', "");
-            let name = fields
-                .next()?
-                .strip_prefix(DATA_DIR)?
-                .strip_prefix('/')?
-                .to_owned();
-            Some((uuid, name))
+            let name = fields.next()?.strip_prefix(DATA_DIR)?.strip_prefix('/')?;
+            Some((uuid, name.to_owned()))
         };
         self.text.lines().filter_map(entry).collect()
     }
@@ -67,9 +75,7 @@ impl Fstab {
     /// administrator may have mounted a disk of their own there.
     pub(crate) fn listed_devices(&self) -> Vec<String> {
         let entry = |line: &str| {
-            let mut fields = line
-                .split_ascii_whitespace()
-                .take_while(|field| !field.starts_with('#'));
+            let mut fields = fields_of(line);
             let device = fields.next()?;
             let _mount_point = fields.next()?;
             Some(decode_field(device))
@@ -137,11 +143,14 @@ impl Fstab {
     }
 }
 
+/// The fields before any comment.
+fn fields_of(line: &str) -> impl Iterator<Item = &str> {
+    let fields = line.split_ascii_whitespace();
+    fields.take_while(|field| !field.starts_with('#'))
+}
+
 fn mount_point_of(line: &str) -> Option<&str> {
-    let mut fields = line
-        .split_ascii_whitespace()
-        .take_while(|field| !field.starts_with('#'));
-    Some(fields.nth(1)?.trim_end_matches('/'))
+    Some(fields_of(line).nth(1)?.trim_end_matches('/'))
 }
 
 /// Decodes a field in any encoding: removes its quotes, and expands octal escapes such as `\040`.

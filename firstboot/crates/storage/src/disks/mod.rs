@@ -197,22 +197,19 @@ impl DataDisks {
         wipe: Option<WipePolicy>,
         _lock: &DiskLock,
     ) -> Result<Vec<PlannedDisk>> {
-        let fstab = Fstab::parse(&system.root.read_text("/etc/fstab")?);
+        let fstab = Fstab::read(&system.root)?;
         let mut names = fstab.data_disk_names();
         let mut listed = fstab.listed_devices();
 
         // fstab may name a disk by a link, such as those in /dev/disk/by-id. Protect its target
         // too.
-        let targets: Vec<_> = listed
-            .iter()
-            .filter(|device| device.starts_with("/dev/"))
-            .filter_map(|device| std::fs::canonicalize(system.root.path(device)).ok())
-            .collect();
-        listed.extend(
-            targets
-                .iter()
-                .map(|path| path.to_string_lossy().into_owned()),
-        );
+        for device in fstab.listed_devices() {
+            if device.starts_with("/dev/")
+                && let Ok(target) = system.root.path(&device).canonicalize()
+            {
+                listed.push(target.display().to_string());
+            }
+        }
 
         let mut policy = DataDiskPolicy::new(
             Platform::of(&system.root),
@@ -249,11 +246,10 @@ impl DataDisks {
         if has_ceph {
             plan.iter_mut().for_each(PlannedDisk::restrict_to_osd);
         }
-        for planned in plan
-            .iter_mut()
-            .filter(|planned| planned.verdict == DiskVerdict::Format)
-        {
-            planned.protect_installation(&inspect::inspect_disk(system, &planned.disk)?);
+        for planned in &mut plan {
+            if planned.verdict == DiskVerdict::Format {
+                planned.protect_installation(&inspect::inspect_disk(system, &planned.disk)?);
+            }
         }
         Ok(plan)
     }
@@ -293,11 +289,8 @@ impl DataDisks {
                 || begun_earlier.iter().any(|earlier| earlier.matches(disk));
             outcome.failures.contains_key(&disk.path) && was_touched
         };
-        let unfinished: Vec<&PlannedDisk> = plan
-            .iter()
-            .copied()
-            .filter(|planned| is_unfinished(&planned.disk))
-            .collect();
+        let mut unfinished = plan.to_vec();
+        unfinished.retain(|planned| is_unfinished(&planned.disk));
         write_unfinished_formats(system, &unfinished, &of_other_disks)?;
         self.record_outcome(outcome)
     }
@@ -401,11 +394,8 @@ fn write_unfinished_formats(
     if plan.is_empty() && kept.is_empty() {
         return files::remove(&path);
     }
-    let list: Vec<FormatRecord> = plan
-        .iter()
-        .map(|planned| FormatRecord::of(&planned.disk))
-        .chain(kept.iter().cloned())
-        .collect();
+    let mut list: Vec<_> = plan.iter().map(|it| FormatRecord::of(&it.disk)).collect();
+    list.extend_from_slice(kept);
     files::write(&path, serde_json::to_string(&list)?, 0o600)
 }
 
@@ -426,13 +416,14 @@ impl Step for DataDisks {
             return self.check_pool(system);
         }
 
-        let fstab = Fstab::parse(&system.root.read_text("/etc/fstab")?);
+        let fstab = Fstab::read(&system.root)?;
         let names_in_fstab = fstab.data_disk_names();
         let failures = self.failures().clone();
         let lock = Self::lock_disks(system)?;
 
         let ownership = DiskOwnership::read(&system.root)?;
-        let mut finding = StepFinding::default();
+        let mut todo = Vec::new();
+        let mut warnings = Vec::new();
         let plan = self.inspect(system, &lock)?;
         let has_storage = |planned: &PlannedDisk| {
             planned.name.is_some()
@@ -440,7 +431,7 @@ impl Step for DataDisks {
                 || ownership.is_handed_over(&planned.disk)
         };
         if self.site.disks.system_volume_gib.is_some() && !plan.iter().any(has_storage) {
-            finding.warnings.push(format!(
+            warnings.push(format!(
                 "disks.system_volume_gib is set, but {SYSTEM_VOLUME_PATH} is missing or inactive: \
                  only an installation creates it; to add it now, run `lvcreate -L SIZE -n ciasdata pve`, \
                  and then `cias disk add {SYSTEM_VOLUME_PATH}`"
@@ -450,12 +441,12 @@ impl Step for DataDisks {
             let description = planned.disk.describe();
             let mount_point = planned.mount_point().unwrap_or_default();
             if let Some(failure) = failures.get(&planned.disk.path) {
-                finding.warnings.push(failure.clone());
+                warnings.push(failure.clone());
                 continue;
             }
             match &planned.verdict {
                 DiskVerdict::Format => {
-                    finding.todo.push(format!(
+                    todo.push(format!(
                         "format {description} as {} and mount it at {mount_point}",
                         planned.filesystem.name()
                     ));
@@ -463,28 +454,24 @@ impl Step for DataDisks {
                 DiskVerdict::Reuse { uuid, .. }
                     if !planned.is_mounted() || !names_in_fstab.contains_key(uuid) =>
                 {
-                    finding.todo.push(format!(
+                    todo.push(format!(
                         "mount {description}, which is ours, at {mount_point}"
                     ));
                 }
-                DiskVerdict::Refuse(reason) if !ownership.is_handed_over(&planned.disk) => finding
-                    .warnings
-                    .push(format!("{description} is not used: {reason}")),
+                DiskVerdict::Refuse(reason) if !ownership.is_handed_over(&planned.disk) => {
+                    warnings.push(format!("{description} is not used: {reason}"));
+                }
                 DiskVerdict::Reuse { .. } => {
                     let task = ErrorTask::of(&system.root, &fstab, &planned);
-                    finding
-                        .todo
-                        .extend(task.map(|task| task.describe(&mount_point)));
+                    todo.extend(task.map(|task| task.describe(&mount_point)));
                 }
                 DiskVerdict::System | DiskVerdict::Refuse(_) => {}
             }
         }
         if self.must_record_first_setup(&system.root)? {
-            finding
-                .todo
-                .push("record that later disks wait for `cias disk add`".to_owned());
+            todo.push("record that later disks wait for `cias disk add`".to_owned());
         }
-        Ok(finding)
+        Ok(StepFinding { todo, warnings })
     }
 
     fn apply(&self, system: &System) -> Result<Vec<String>> {
@@ -499,10 +486,8 @@ impl Step for DataDisks {
 
         let lock = Self::lock_disks(system)?;
         let plan = self.inspect(system, &lock)?;
-        let to_format: Vec<&PlannedDisk> = plan
-            .iter()
-            .filter(|planned| planned.verdict == DiskVerdict::Format)
-            .collect();
+        let mut to_format: Vec<&PlannedDisk> = plan.iter().collect();
+        to_format.retain(|planned| planned.verdict == DiskVerdict::Format);
         if !to_format.is_empty() {
             self.format_disks(system, &to_format)?;
         }

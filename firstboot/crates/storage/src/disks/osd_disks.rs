@@ -99,32 +99,27 @@ impl DataDisks {
     }
 
     pub(super) fn check_osd_disks(&self, system: &System) -> Result<StepFinding> {
-        let mut finding = StepFinding::done();
+        let mut todo = Vec::new();
+        let mut warnings = Vec::new();
         for planned in self.unrecorded_disks(system)? {
             let disk = planned.disk.describe();
             match (first_state(&planned), &planned.verdict) {
                 (Some(OsdDiskState::Found), _) => {
-                    finding.todo.push(format!(
+                    todo.push(format!(
                         "keep the OSD on {disk}, and start it if it is this cluster's"
                     ));
                 }
-                (Some(_), _) => finding
-                    .todo
-                    .push(format!("give {disk} to Ceph, which erases it")),
+                (Some(_), _) => todo.push(format!("give {disk} to Ceph, which erases it")),
                 (None, DiskVerdict::Refuse(reason)) => {
-                    finding
-                        .warnings
-                        .push(format!("{disk} is not used: {reason}"));
+                    warnings.push(format!("{disk} is not used: {reason}"));
                 }
                 (None, _) => {}
             }
         }
         if !DiskRecord::read(&system.root)?.is_first_setup_over {
-            finding
-                .todo
-                .push("record that Ceph's first disks are chosen".to_owned());
+            todo.push("record that Ceph's first disks are chosen".to_owned());
         }
-        Ok(finding)
+        Ok(StepFinding { todo, warnings })
     }
 
     pub(super) fn record_osd_disks(&self, system: &System) -> Result<()> {

@@ -30,7 +30,7 @@ pub(crate) struct DiskOwnership<'a> {
 
 impl<'a> DiskOwnership<'a> {
     pub(crate) fn read(root: &'a Sysroot) -> Result<Self> {
-        let names = Fstab::parse(&root.read_text("/etc/fstab")?).data_disk_names();
+        let names = Fstab::read(root)?.data_disk_names();
         Ok(Self {
             root,
             record: DiskRecord::read(root)?,

@@ -3,10 +3,10 @@
 use std::path::Path;
 
 use anyhow::Result;
+use cias_host::mounts;
 use cias_host::outcome::ErrorClass;
 use cias_host::runner::Command;
 use cias_host::system::{Sysroot, System};
-use cias_host::{files, mounts};
 use cias_platform::disk_claims::{self, DeviceName};
 
 use super::fstab::Fstab;
@@ -109,12 +109,9 @@ impl DiskRemoval {
                 .runner
                 .run(&Command::new("umount").arg(path.to_string_lossy()))?;
         }
-        let mut fstab = Fstab::parse(&root.read_text("/etc/fstab")?);
+        let mut fstab = Fstab::read(root)?;
         fstab.remove(point);
-        files::rewrite(
-            &root.path("/etc/fstab"),
-            files::encode_lossless(fstab.text()),
-        )?;
+        fstab.write(root)?;
         DiskRecord::update(root, |record| {
             record.mounts.remove(point);
         })

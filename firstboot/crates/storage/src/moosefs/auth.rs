@@ -12,9 +12,8 @@ use cias_platform::pmxcfs::cias::CHUNKSERVER_AUTH;
 use cias_site::Site;
 use cias_site::region::keyed_hash;
 
-use super::config_file::ConfigFile;
+use super::config_file::{ConfigFile, normalized_lines, split_setting};
 use super::creation;
-use super::parse::{normalized_lines, split_setting};
 
 /// The setting that holds the code, in the configuration of both daemons.
 pub(crate) const AUTH_CODE_KEY: &str = "AUTH_CODE";

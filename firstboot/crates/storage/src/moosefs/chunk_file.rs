@@ -25,16 +25,11 @@ pub fn name(id: u64, version: u32) -> String {
 
 /// The id and the version in a file's name. Version 0 marks a file that was never finished.
 pub fn parse_name(name: &str) -> Option<(u64, u32)> {
-    let (id, version) = name
-        .strip_prefix("chunk_")?
-        .strip_suffix(".mfs")?
-        .split_once('_')?;
-    Some((
-        u64::from_str_radix(id, 16).ok()?,
-        u32::from_str_radix(version, 16)
-            .ok()
-            .filter(|version| *version > 0)?,
-    ))
+    let stem = name.strip_prefix("chunk_")?.strip_suffix(".mfs")?;
+    let (id, version) = stem.split_once('_')?;
+    let id = u64::from_str_radix(id, 16).ok()?;
+    let version = u32::from_str_radix(version, 16).ok()?;
+    (version > 0).then_some((id, version))
 }
 
 pub fn checksum(block: &[u8]) -> u32 {

@@ -52,14 +52,11 @@ fn disk_line(dialect: &Dialect, disk: &DataDisk) -> String {
     } else {
         ""
     };
+    let path = format!("{drain_flag}{}", disk.mount_point);
     if dialect.has_reserve_per_disk {
-        format!(
-            "{drain_flag}{} -{}MiB",
-            disk.mount_point,
-            reserve_mib(disk.size)
-        )
+        format!("{path} -{}MiB", reserve_mib(disk.size))
     } else {
-        format!("{drain_flag}{}", disk.mount_point)
+        path
     }
 }
 
@@ -142,9 +139,8 @@ mod tests {
     use cias_site::from_text;
     use cias_site::testing::{example, example_site};
 
-    use super::super::config_file::GENERATED_HEADER;
+    use super::super::config_file::{GENERATED_HEADER, normalized_lines, split_setting};
     use super::super::dialect::{ALL_DIALECTS, DEBIAN_V4};
-    use super::super::parse::{normalized_lines, split_setting};
     use super::*;
 
     fn rendered(dialect: &Dialect, file: ConfigFile) -> String {

@@ -21,7 +21,7 @@ use cias_platform::pmxcfs::cias::MOOSEFS_CREATED;
 use cias_site::NodeIdentity;
 
 use super::daemon::MfsDaemon;
-use super::data_disks::{DataDisk, mounted_data_disks, other_mount_points};
+use super::data_disks::{mounted_data_disks, other_mount_points};
 use super::decide::MetadataEvidence;
 use super::{MFS_DATA_DIR, metadata};
 use crate::disks;
@@ -40,14 +40,10 @@ pub(crate) fn collect_evidence(
     identity: &NodeIdentity,
 ) -> Result<MetadataEvidence> {
     let root = &system.root;
-    let names = metadata::list_directory(root, MFS_DATA_DIR)?;
-    let evidence = MetadataEvidence {
+    let mut evidence = MetadataEvidence {
+        local_files: metadata::local_files(root)?,
         saved_version: metadata::file_version(root, metadata::SAVED_FILE)?,
         running_version: metadata::file_version(root, metadata::RUNNING_FILE)?,
-        local_files: metadata::metadata_files(names.iter().map(String::as_str))
-            .into_iter()
-            .map(str::to_owned)
-            .collect(),
         ..MetadataEvidence::default()
     };
     if metadata::is_restorable(evidence.saved_version.or(evidence.running_version)) {
@@ -62,26 +58,26 @@ pub(crate) fn collect_evidence(
         )));
     }
 
-    let (readable, broken): (Vec<_>, Vec<_>) = mounted_data_disks(system)?
-        .into_iter()
-        .partition(DataDisk::is_usable);
+    let mounted = mounted_data_disks(system)?;
     // A disk with errors may have failed to mount, so the disks in fstab count too.
-    let mut in_fstab = disks::data_mount_points(root)?;
+    let mut unreadable = BTreeSet::from_iter(disks::data_mount_points(root)?);
     let others = other_mount_points(system)?;
-    in_fstab.retain(|point| !others.contains(point));
-    let unreadable: BTreeSet<String> = broken
-        .into_iter()
-        .map(|disk| disk.mount_point)
-        .chain(in_fstab)
-        .filter(|mount_point| readable.iter().all(|disk| disk.mount_point != *mount_point))
-        .collect();
-    let mut evidence = MetadataEvidence {
-        cluster_record: read_marker(root, MOOSEFS_CREATED)?,
-        local_marker: read_marker(root, CREATION_MARKER)?,
-        disks_with_chunks: disks_with_chunks(system, readable)?,
-        unreadable_disks: unreadable.into_iter().collect(),
-        ..evidence
-    };
+    unreadable.retain(|point| !others.contains(point));
+
+    evidence.cluster_record = read_marker(root, MOOSEFS_CREATED)?;
+    evidence.local_marker = read_marker(root, CREATION_MARKER)?;
+    for disk in mounted {
+        if !disk.is_usable() {
+            unreadable.insert(disk.mount_point);
+            continue;
+        }
+        unreadable.remove(&disk.mount_point);
+        // A site's data disks keep their chunks when the system is reinstalled.
+        if has_chunks(root, &disk.mount_point)? {
+            evidence.disks_with_chunks.push(disk.mount_point);
+        }
+    }
+    evidence.unreadable_disks = unreadable.into_iter().collect();
 
     add_other_nodes(system, identity, &mut evidence)?;
     Ok(evidence)
@@ -127,18 +123,6 @@ fn read_marker(root: &Sysroot, path: &str) -> Result<Option<String>> {
     Ok(text.map(|text| text.trim().to_owned()))
 }
 
-/// The mount points of those `disks` that hold chunks. A site's data disks keep their chunks when
-/// the system is reinstalled.
-fn disks_with_chunks(system: &System, disks: Vec<DataDisk>) -> Result<Vec<String>> {
-    let mut mount_points = Vec::new();
-    for disk in disks {
-        if has_chunks(&system.root, &disk.mount_point)? {
-            mount_points.push(disk.mount_point);
-        }
-    }
-    Ok(mount_points)
-}
-
 /// Whether the cluster has no file system yet, or `None` if that cannot be read.
 pub(super) fn is_still_to_begin(root: &Sysroot) -> Option<bool> {
     if !pmxcfs::is_mounted(root) {
@@ -147,8 +131,7 @@ pub(super) fn is_still_to_begin(root: &Sysroot) -> Option<bool> {
     if root.path(MOOSEFS_CREATED).try_exists().ok()? {
         return Some(false);
     }
-    let names = metadata::list_directory(root, MFS_DATA_DIR).ok()?;
-    Some(metadata::metadata_files(names.iter().map(String::as_str)).is_empty())
+    Some(metadata::local_files(root).ok()?.is_empty())
 }
 
 /// Whether this node is creating the file system, and its disks are known to hold no data.

@@ -29,6 +29,18 @@ const STATE_CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// that is not held removes it.
 const SERVICES_STOPPED_MARKER: &str = "/run/cias/services-ended";
 
+/// Waits for the lock `path` in `/run/cias`, which may not exist yet.
+pub(crate) fn lock_in_run_dir(root: &Sysroot, path: &str) -> Result<Flock<File>> {
+    files::create_dir(&root.path(runtime::RUN_DIR), 0o755)?;
+    files::lock_blocking(&root.path(path))
+}
+
+/// Writes the file `path` in `/run/cias`, which may not exist yet.
+pub(super) fn write_marker(root: &Sysroot, path: &str, text: &str) -> Result<()> {
+    files::create_dir(&root.path(runtime::RUN_DIR), 0o755)?;
+    files::write(&root.path(path), text, 0o644)
+}
+
 /// Records that all services are being stopped on purpose, so that nothing restarts them.
 pub(super) fn mark_services_stopped(root: &Sysroot) -> Result<()> {
     files::write(&root.path(SERVICES_STOPPED_MARKER), "", 0o644)
@@ -154,8 +166,7 @@ impl MfsDaemon {
     /// Waits until no other process of ours starts this daemon. At boot, the steps and the failover
     /// manager both do.
     fn lock(self, root: &Sysroot) -> Result<Flock<File>> {
-        files::create_dir(&root.path(runtime::RUN_DIR), 0o755)?;
-        files::lock_blocking(&root.path(&format!("/run/cias/{}.lock", self.name())))
+        lock_in_run_dir(root, &format!("/run/cias/{}.lock", self.name()))
     }
 
     /// Creates the [`Self::hold_marker`], after any start that is under way.
@@ -251,8 +262,7 @@ impl MfsDaemon {
 
     /// Records that the daemon needs a reload. Call this before changing one of its files.
     pub(crate) fn mark_needs_reload(self, root: &Sysroot) -> Result<()> {
-        files::create_dir(&root.path(runtime::RUN_DIR), 0o755)?;
-        files::write(&root.path(&self.reload_marker()), "", 0o644)
+        write_marker(root, &self.reload_marker(), "")
     }
 
     /// Whether the daemon runs, and may not have read its current configuration. Runs no program.

@@ -4,10 +4,10 @@ use std::fs;
 use std::io::ErrorKind;
 
 use anyhow::Result;
-use cias_host::mounts;
 use cias_host::system::{Sysroot, System};
 use cias_machine::facts::disks::{Disk, DiskSource};
 
+use super::mount_point::visible_mount;
 use crate::disks::ownership::DiskOwnership;
 
 /// A data disk of the chunkserver.
@@ -60,12 +60,8 @@ pub(super) fn other_mount_points(system: &System) -> Result<Vec<String>> {
     let mut points = Vec::new();
     for disk in read_disks(system)? {
         let ours = ownership.data_mounts(&disk);
-        points.extend(
-            disk.mounts
-                .iter()
-                .filter(|point| !ours.contains(point))
-                .cloned(),
-        );
+        let others = disk.mounts.iter().filter(|point| !ours.contains(point));
+        points.extend(others.cloned());
     }
     Ok(points)
 }
@@ -94,8 +90,5 @@ fn probe_access(root: &Sysroot, mount_point: &str) -> DiskAccess {
 
 /// Whether a mount is read-only, as it becomes when the kernel finds errors in the file system.
 pub(super) fn is_read_only(root: &Sysroot, mount_point: &str) -> bool {
-    mounts::all(root)
-        .iter()
-        .rfind(|mount| mount.point == mount_point)
-        .is_some_and(|mount| mount.is_read_only)
+    visible_mount(root, mount_point).is_some_and(|mount| mount.is_read_only)
 }

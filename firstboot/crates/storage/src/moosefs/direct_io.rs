@@ -6,12 +6,11 @@
 //! (docs/dev/facts.md 18).
 
 use anyhow::Result;
-use cias_host::mounts;
 use cias_host::system::Sysroot;
 
 use super::detect;
 use super::dialect::Dialect;
-use super::mount_point::MFS_MOUNT_POINT;
+use super::mount_point::{MFS_MOUNT_POINT, visible_mount};
 
 const DIRECT_IO_OPTION: &str = "direct_enable";
 
@@ -35,18 +34,10 @@ pub fn is_supported(root: &Sysroot) -> Result<bool> {
         return Ok(true);
     }
 
-    match mounts::all(root)
-        .iter()
-        .rfind(|mount| mount.point == MFS_MOUNT_POINT)
-    {
-        Some(mount) => Ok(mount
-            .options
-            .iter()
-            .any(|option| option == DIRECT_IO_OPTION)),
-        None => Ok(
-            detect::installed_dialect(root)?.is_some_and(|dialect| dialect.passes_direct_enable)
-        ),
+    if let Some(mount) = visible_mount(root, MFS_MOUNT_POINT) {
+        return Ok(mount.options.iter().any(|it| it == DIRECT_IO_OPTION));
     }
+    Ok(detect::installed_dialect(root)?.is_some_and(|dialect| dialect.passes_direct_enable))
 }
 
 #[cfg(test)]

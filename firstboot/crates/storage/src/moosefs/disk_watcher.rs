@@ -4,9 +4,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use cias_host::clock;
-use cias_host::system::{Sysroot, System};
-use cias_platform::programs::quiet_runner;
-use cias_state::journal;
+use cias_state::periodic::TaskNode;
 
 use crate::moosefs::chunks::MetadataClient;
 use crate::moosefs::daemon::MfsDaemon;
@@ -42,20 +40,16 @@ pub(crate) struct DiskWatcher {
 }
 
 impl DiskWatcher {
-    pub(crate) fn check(&mut self, root: &Sysroot) -> Result<()> {
-        let faults = disk_faults::query(root, journal::read_identity(root)?.address)?;
-        if faults.is_empty() && self.missing_at_take_back == 0 {
-            self.faults.clear();
+    pub(crate) fn check(&mut self, node: &TaskNode) -> Result<()> {
+        let root = node.root;
+        self.faults = disk_faults::query(root, node.identity()?.address)?;
+        if self.faults.is_empty() && self.missing_at_take_back == 0 {
             self.needed_since = None;
             self.fewest_awaited = None;
             return Ok(());
         }
 
-        let runner = quiet_runner();
-        let system = System::new(root.clone(), &runner);
-        let site = cias_site::installed::load(root)?;
-
-        self.faults = faults;
+        let site = node.site()?;
 
         let counts = MetadataClient::at_vip(root, &site)
             .and_then(|server| Ok((server.chunk_matrix(true)?, server.usage()?)))
@@ -73,7 +67,7 @@ impl DiskWatcher {
             let missing = self.missing_at_take_back;
             log::warn!("{missing} chunks have no copy, so the failed data disk is tried again");
             // The agent then runs `cias run`, which checks the disk and starts the chunkserver.
-            MfsDaemon::Chunkserver.stop(&system)?;
+            MfsDaemon::Chunkserver.stop(node.system)?;
         }
         Ok(())
     }

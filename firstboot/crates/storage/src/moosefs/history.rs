@@ -120,10 +120,8 @@ impl HistoryLabel {
             history: self.term,
             version,
         };
-        let ancestors = std::iter::once(branch_point)
-            .chain(self.ancestors.iter().copied())
-            .take(MAX_ANCESTORS)
-            .collect();
+        let mut ancestors = [&[branch_point], &self.ancestors[..]].concat();
+        ancestors.truncate(MAX_ANCESTORS);
         Self {
             term,
             ancestors,
@@ -133,11 +131,7 @@ impl HistoryLabel {
 
     /// Whether `history` is this one or one of its ancestors.
     pub(crate) fn descends_from(&self, history: u64) -> bool {
-        self.term == history
-            || self
-                .ancestors
-                .iter()
-                .any(|ancestor| ancestor.history == history)
+        self.term == history || self.ancestors.iter().any(|it| it.history == history)
     }
 }
 
@@ -300,16 +294,11 @@ pub fn base_size(root: &Sysroot) -> u64 {
 
 /// The names of the files that belong to this node's history.
 pub fn history_files(root: &Sysroot) -> Result<Vec<String>> {
-    let names = metadata::list_directory(root, MFS_DATA_DIR)?;
-    let metadata_files = metadata::metadata_files(names.iter().map(String::as_str));
-    let all = metadata_files
-        .into_iter()
-        .chain(SESSION_FILES)
-        .chain([LABEL_FILE]);
-    Ok(all
-        .filter(|name| data_path(root, name).exists())
-        .map(str::to_owned)
-        .collect())
+    let mut names = metadata::local_files(root)?;
+    names.extend(SESSION_FILES.map(str::to_owned));
+    names.push(LABEL_FILE.to_owned());
+    names.retain(|name| data_path(root, name).exists());
+    Ok(names)
 }
 
 /// Flushes the files of this node's history to disk.

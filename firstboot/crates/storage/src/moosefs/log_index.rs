@@ -154,12 +154,6 @@ struct OpenLog {
     file: File,
 }
 
-impl OpenLog {
-    fn identity(&self) -> (u64, &str) {
-        (self.inode, &self.name)
-    }
-}
-
 fn open_files(root: &Sysroot, prefix: &str) -> Result<Vec<OpenLog>> {
     let mut files = Vec::new();
     for name in metadata::list_directory(root, MFS_DATA_DIR)? {
@@ -192,11 +186,9 @@ impl LogIndex {
         let mut files = open_files(root, prefix)?;
         for _ in 0..MAX_REOPENINGS {
             let earlier = std::mem::replace(&mut files, open_files(root, prefix)?);
-            if earlier
-                .iter()
-                .map(OpenLog::identity)
-                .eq(files.iter().map(OpenLog::identity))
-            {
+            let is_same =
+                |(old, new): (&OpenLog, &OpenLog)| old.inode == new.inode && old.name == new.name;
+            if earlier.len() == files.len() && earlier.iter().zip(&files).all(is_same) {
                 break;
             }
         }

@@ -33,12 +33,9 @@ pub(crate) fn parse_version(bytes: &[u8]) -> Result<u64> {
     }
 
     let u64_at = |offset: usize| {
-        let field = bytes
-            .get(offset..offset + 8)
-            .and_then(|field| <[u8; 8]>::try_from(field).ok());
-        field
-            .map(u64::from_be_bytes)
-            .context("it ends within its header")
+        let field = bytes.get(offset..).and_then(<[u8]>::first_chunk);
+        let field = field.context("it ends within its header")?;
+        Ok(u64::from_be_bytes(*field))
     };
     match bytes.get(..8).unwrap_or(bytes) {
         b"MFSM 1.5" | b"MFSM 1.6" | b"MFSM 1.7" => u64_at(12),
@@ -77,6 +74,13 @@ pub(super) fn list_directory(root: &Sysroot, path: &str) -> Result<Vec<String>> 
     let mut names: Vec<String> = none_if_missing(path, result)?.unwrap_or_default();
     names.sort();
     Ok(names)
+}
+
+/// The sorted names of the files in [`MFS_DATA_DIR`] that are a sign of metadata.
+pub(super) fn local_files(root: &Sysroot) -> Result<Vec<String>> {
+    let names = list_directory(root, MFS_DATA_DIR)?;
+    let found = metadata_files(names.iter().map(String::as_str));
+    Ok(found.into_iter().map(str::to_owned).collect())
 }
 
 /// The version of a file in [`MFS_DATA_DIR`], or `None` if the file does not exist.

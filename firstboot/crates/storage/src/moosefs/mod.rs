@@ -38,7 +38,6 @@ pub mod noexec;
 pub mod old_copies;
 pub mod old_mount;
 pub mod open_mounts;
-pub(crate) mod parse;
 pub mod password;
 pub mod proof;
 pub mod protocol;

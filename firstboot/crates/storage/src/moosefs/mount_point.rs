@@ -3,11 +3,10 @@
 use std::time::Duration;
 
 use anyhow::Result;
-use cias_host::mounts;
+use cias_host::mounts::{self, Mount};
 use cias_host::runner::Command;
 use cias_host::system::{Sysroot, System};
 use cias_platform::guests::volume::NAS_MOUNT_DIR;
-use cias_platform::storage::MOOSEFS_MOUNT_POINT;
 
 use super::write_probe;
 
@@ -26,13 +25,15 @@ pub(crate) enum MountState {
     Other(String),
 }
 
-/// What the kernel says is mounted at [`MFS_MOUNT_POINT`]. The last mount counts, because it hides
-/// the others.
+/// What the kernel says is mounted at `point`. The last mount counts, because it hides the others.
+pub(crate) fn visible_mount(root: &Sysroot, point: &str) -> Option<Mount> {
+    let mut mounts = mounts::all(root).into_iter();
+    mounts.rfind(|mount| mount.point == point)
+}
+
+/// What is mounted at [`MFS_MOUNT_POINT`] now.
 pub(crate) fn mount_state(root: &Sysroot) -> MountState {
-    let Some(mount) = mounts::all(root)
-        .into_iter()
-        .rfind(|mount| mount.point == MFS_MOUNT_POINT)
-    else {
+    let Some(mount) = visible_mount(root, MFS_MOUNT_POINT) else {
         return MountState::Nothing;
     };
 
@@ -113,6 +114,6 @@ pub fn shared_mounts(root: &Sysroot) -> Vec<String> {
     mounts::all(root)
         .into_iter()
         .map(|mount| mount.point)
-        .filter(|point| point == MOOSEFS_MOUNT_POINT || point.starts_with(NAS_MOUNT_DIR))
+        .filter(|point| point == MFS_MOUNT_POINT || point.starts_with(NAS_MOUNT_DIR))
         .collect()
 }

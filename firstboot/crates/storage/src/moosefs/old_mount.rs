@@ -1,15 +1,13 @@
 //! Mounts that were made before an upgrade, or before the storage was closed. Their options and their
 //! program can only be changed by mounting again, which is never done under a guest.
 
-use std::collections::BTreeSet;
-
 use anyhow::Result;
 use cias_host::system::Sysroot;
 use cias_host::{files, mounts, proc_link};
 use cias_platform::guests::local::VM_PID_DIR;
-use cias_state::runtime;
 use serde::{Deserialize, Serialize};
 
+use super::daemon::write_marker;
 use super::detect::{self, FAULTY_VERSION, MooseFsOrigin};
 use super::dialect::Dialect;
 use super::key_rounds::local::is_named_for_mounts;
@@ -54,10 +52,9 @@ pub struct MountFacts {
 
 impl MountFacts {
     pub fn read(root: &Sysroot) -> Self {
-        let is_guest = |user: &String| user.starts_with("VM ") || user.starts_with("container ");
         Self {
             version: is_moosefs_mounted(root).then(|| mounted_version(root)),
-            serves_guests: mount_users(root).iter().any(is_guest),
+            serves_guests: mount_users(root).iter().any(MountUser::is_guest),
         }
     }
 }
@@ -91,11 +88,6 @@ fn mounted_version(root: &Sysroot) -> String {
 fn is_other_version_installed(root: &Sysroot) -> bool {
     let mounted = mounted_version(root);
     matches!(detect::origin(root), Ok(MooseFsOrigin::Builder(installed)) if installed != mounted)
-}
-
-fn write_marker(root: &Sysroot, file: &str, text: &str) -> Result<()> {
-    files::create_dir(&root.path(runtime::RUN_DIR), 0o755)?;
-    files::write(&root.path(file), text, 0o644)
 }
 
 /// Records that the next mount is of this release. Call this while nothing is mounted.
@@ -142,7 +134,9 @@ pub fn warning(root: &Sysroot) -> Option<String> {
         return None;
     }
 
-    let mut users = Vec::from_iter(mount_users(root));
+    let mut users: Vec<String> = mount_users(root).iter().map(MountUser::describe).collect();
+    users.sort();
+    users.dedup();
     let remedy = if users.is_empty() || root.exists(BUSY_MOUNT_MARKER) {
         users.push("whatever keeps it busy".to_owned());
         "reboot this node"
@@ -183,22 +177,14 @@ pub(super) fn processes_on_mount(root: &Sysroot) -> Vec<String> {
         proc_link::target(&root.path(link))
             .is_some_and(|target| is_on_mount(&target.to_string_lossy()))
     };
-    let mut processes = Vec::new();
-
-    for pid in root
-        .list_dir("/proc")
-        .iter()
-        .filter(|name| name.parse::<u32>().is_ok())
-    {
+    let uses_mount = |pid: &str| {
         let descriptors = root.list_dir(&format!("/proc/{pid}/fd"));
-        let mut links = descriptors
-            .iter()
-            .map(|number| format!("fd/{number}"))
-            .chain(["cwd".to_owned()]);
-        if links.any(|link| points_into_mount(&format!("/proc/{pid}/{link}"))) {
-            processes.push(pid.clone());
-        }
-    }
+        let has_file = |number| points_into_mount(&format!("/proc/{pid}/fd/{number}"));
+        descriptors.iter().any(has_file) || points_into_mount(&format!("/proc/{pid}/cwd"))
+    };
+
+    let mut processes = root.list_dir("/proc");
+    processes.retain(|name| name.parse::<u32>().is_ok() && uses_mount(name));
     processes
 }
 
@@ -214,34 +200,52 @@ pub(super) fn paths_held_by_kernel(root: &Sysroot) -> Vec<String> {
         .collect()
 }
 
+enum MountUser {
+    Vm(String),
+    Container(u32),
+    /// A program, or a path that the kernel holds.
+    Other(String),
+}
+
+impl MountUser {
+    fn is_guest(&self) -> bool {
+        !matches!(self, Self::Other(_))
+    }
+
+    fn describe(&self) -> String {
+        match self {
+            Self::Vm(id) => format!("VM {id}"),
+            Self::Container(id) => format!("container {id}"),
+            Self::Other(name) => name.clone(),
+        }
+    }
+}
+
 /// The guests and programs that use the mount.
-fn mount_users(root: &Sysroot) -> BTreeSet<String> {
-    let mut users: BTreeSet<String> = processes_on_mount(root)
-        .iter()
-        .map(|pid| describe_process(root, pid))
-        .collect();
+fn mount_users(root: &Sysroot) -> Vec<MountUser> {
+    let processes = processes_on_mount(root);
+    let mut users: Vec<_> = processes.iter().map(|pid| user_of(root, pid)).collect();
 
     // A container has its files or its images in a directory that has its number as the name.
     for path in paths_held_by_kernel(root) {
-        let container = path.split('/').find_map(|name| name.parse::<u32>().ok());
-        users.insert(container.map_or(path, |id| format!("container {id}")));
+        let container = path.split('/').find_map(|name| name.parse().ok());
+        users.push(container.map_or(MountUser::Other(path), MountUser::Container));
     }
     users
 }
 
-/// "VM 101" for the process of a VM, and otherwise the name of its program.
-fn describe_process(root: &Sysroot, pid: &str) -> String {
+/// The VM that has the process `pid`, or else the name of its program.
+fn user_of(root: &Sysroot, pid: &str) -> MountUser {
     for file in root.list_dir(VM_PID_DIR) {
-        let is_its_file = root
-            .read_trimmed(&format!("{VM_PID_DIR}/{file}"))
-            .as_deref()
-            == Some(pid);
-        if is_its_file && let Some(id) = file.strip_suffix(".pid") {
-            return format!("VM {id}");
+        let found = root.read_trimmed(&format!("{VM_PID_DIR}/{file}"));
+        if found.as_deref() == Some(pid)
+            && let Some(id) = file.strip_suffix(".pid")
+        {
+            return MountUser::Vm(id.to_owned());
         }
     }
-    root.read_trimmed(&format!("/proc/{pid}/comm"))
-        .unwrap_or_else(|| format!("process {pid}"))
+    let program = root.read_trimmed(&format!("/proc/{pid}/comm"));
+    MountUser::Other(program.unwrap_or_else(|| format!("process {pid}")))
 }
 
 #[cfg(test)]

@@ -10,9 +10,9 @@ use cias_platform::cluster::{conf, liveness};
 use cias_platform::pmxcfs;
 use cias_platform::pmxcfs::cias::OPEN_MOUNTS_DIR;
 use cias_site::Site;
-use cias_state::runtime;
 
 use super::config_file::{ConfigFile, GENERATED_HEADER};
+use super::daemon::write_marker;
 use super::mount_point::is_moosefs_mounted;
 use super::password::{self, MountPassword};
 
@@ -24,8 +24,7 @@ pub(super) fn remember_open_mount(root: &Sysroot) -> Result<()> {
     if !has_open_mount(root)? {
         return Ok(());
     }
-    files::create_dir(&root.path(runtime::RUN_DIR), 0o755)?;
-    files::write(&root.path(PREDATES_PASSWORD_MARKER), "", 0o644)
+    write_marker(root, PREDATES_PASSWORD_MARKER, "")
 }
 
 /// Call this while nothing is mounted.

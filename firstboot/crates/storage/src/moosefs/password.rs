@@ -6,7 +6,7 @@ use cias_host::{files, hex};
 use cias_site::Site;
 use cias_site::region::keyed_hash;
 
-use super::config_file::MFS_CONFIG_DIR;
+use super::config_file::ensure_config_dir;
 
 /// The top-level directory in which `moosefs.clients` may write. Nothing on a node reads it.
 pub(super) const CLIENTS_DIRECTORY: &str = "clients";
@@ -80,9 +80,7 @@ impl MountPassword {
     }
 
     pub(super) fn write_file(self, root: &Sysroot, text: &str) -> Result<()> {
-        if !root.exists(MFS_CONFIG_DIR) {
-            files::create_dir(&root.path(MFS_CONFIG_DIR), 0o755)?;
-        }
+        ensure_config_dir(root)?;
         files::write(&root.path(self.file()), files::encode_lossless(text), 0o600)
     }
 }

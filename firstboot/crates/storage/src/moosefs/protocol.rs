@@ -177,10 +177,8 @@ fn read_chunkserver_list(dialect: &Dialect, stream: &mut impl Read) -> Result<Ve
 /// Parses the start of a chunkserver record, which is the same in every version: a flag byte whose
 /// lowest bit means "disconnected", three bytes of version, and the address.
 pub(super) fn parse_chunkserver(record: &[u8]) -> Chunkserver {
-    let mut address = [0; 4];
-    address.copy_from_slice(&record[4..8]);
     Chunkserver {
-        address: address.into(),
+        address: Ipv4Addr::new(record[4], record[5], record[6], record[7]),
         is_connected: record[0] & 1 == 0,
     }
 }

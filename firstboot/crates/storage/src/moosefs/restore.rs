@@ -20,6 +20,7 @@ use cias_host::system::{Sysroot, System};
 
 use super::changelog::change_number;
 use super::dialect::Dialect;
+use super::history::data_path;
 use super::log_file::{LineReader, LogSlice};
 use super::metadata::{self, file_version};
 use super::trial::CURRENT_LOG;
@@ -128,7 +129,6 @@ pub(crate) fn restore_after_crash(
     account: (u32, u32),
 ) -> Result<()> {
     let root = &system.root;
-    let data_path = |name: &str| root.path(&format!("{MFS_DATA_DIR}/{name}"));
     let base = file_version(root, metadata::RUNNING_FILE)?.unwrap_or_default();
     if !metadata::is_restorable(Some(base)) {
         return Err(restore_refused(&format!(
@@ -142,7 +142,7 @@ pub(crate) fn restore_after_crash(
     files::create_dir(&stage, 0o750)?;
     files::set_owner(&stage, account)?;
     files::hard_link(
-        &data_path(metadata::RUNNING_FILE),
+        &data_path(root, metadata::RUNNING_FILE),
         &stage.join(metadata::RUNNING_FILE),
     )?;
 
@@ -168,7 +168,7 @@ pub(crate) fn restore_after_crash(
 
     let restored = stage.join(metadata::SAVED_FILE);
     files::set_owner(&restored, account)?;
-    files::rename(&restored, &data_path(metadata::SAVED_FILE))?;
+    files::rename(&restored, &data_path(root, metadata::SAVED_FILE))?;
     log::info!(
         "MooseFS: the metadata is restored to version {final_version}, {} changes after its last \
          file",
@@ -264,15 +264,11 @@ fn run_restore_tool(
         Command::new("mfsmaster").args(["-c", &config.display().to_string(), "-a", "-x", "restore"])
     } else {
         // Without `-f` the tool ignores a log of one line.
-        let command = Command::new("mfsmetarestore").args([
-            "-f",
-            "-x",
-            "-m",
-            &path(metadata::RUNNING_FILE),
-            "-o",
-            &path(metadata::SAVED_FILE),
-        ]);
-        command.args(logs.iter().map(|name| path(name)))
+        Command::new("mfsmetarestore")
+            .args(["-f", "-x"])
+            .args(["-m", &path(metadata::RUNNING_FILE)])
+            .args(["-o", &path(metadata::SAVED_FILE)])
+            .args(logs.iter().map(|name| path(name)))
     };
     system.runner.output(&command.timeout(RESTORE_TIMEOUT))
 }

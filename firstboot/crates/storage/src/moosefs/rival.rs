@@ -14,12 +14,11 @@ use cias_host::system::Sysroot;
 use cias_platform::json_file::{JsonFile, Strict};
 use serde::{Deserialize, Serialize};
 
-use super::config_file::ConfigFile;
+use super::config_file::{ConfigFile, normalized_lines};
 pub use super::history::HistoryFork;
 use super::history::{self, HistoryLabel};
 use super::log_index::{ALL_LOGS, LogIndex};
 use super::merged_log::MergedLog;
-use super::parse::normalized_lines;
 use super::{MFS_DATA_DIR, changelog, metadata};
 
 /// While this file exists, the node's chunkserver must not run. It holds a [`ChunkQuarantine`].
@@ -169,15 +168,10 @@ fn first_rival_write(root: &Sysroot, fork: &HistoryFork) -> Result<Option<u64>> 
 
 /// The data disks of this node's chunkserver.
 pub fn configured_disks(root: &Sysroot) -> Vec<String> {
-    let lines = normalized_lines(
-        &root
-            .read_trimmed(&ConfigFile::Disks.path())
-            .unwrap_or_default(),
-    );
-    let paths = lines
+    let text = root.read_trimmed(&ConfigFile::Disks.path());
+    normalized_lines(&text.unwrap_or_default())
         .iter()
-        .filter_map(|line| line.trim_start_matches('*').split(' ').next());
-    paths
+        .filter_map(|line| line.trim_start_matches('*').split(' ').next())
         .filter(|path| path.starts_with('/'))
         .map(str::to_owned)
         .collect()

@@ -79,22 +79,11 @@ pub fn start(system: &System, dialect: &Dialect, listens: impl Fn() -> bool) -> 
     // Leftover digits would corrupt the new PID, and a file owned by root could not be opened.
     files::remove(&system.root.path(LOCK_FILE))?;
     let command = Command::new("start-stop-daemon")
-        .args([
-            "--start",
-            "--oknodo",
-            "--chuid",
-            &format!("{MFS_USER}:{MFS_USER}"),
-            "--exec",
-            WEB_VIEW_PROGRAM,
-            "--",
-        ])
-        .args([
-            "-P",
-            &WEB_VIEW_PORT.to_string(),
-            "-R",
-            dialect.web_root,
-            "start",
-        ]);
+        .args(["--start", "--oknodo"])
+        .args(["--chuid", &format!("{MFS_USER}:{MFS_USER}")])
+        .args(["--exec", WEB_VIEW_PROGRAM, "--"])
+        .args(["-P", &WEB_VIEW_PORT.to_string()])
+        .args(["-R", dialect.web_root, "start"]);
     let command = init::detached(&system.root, "mfscgiserv", command);
     let stderr = system.runner.output(&command)?.failure();
 

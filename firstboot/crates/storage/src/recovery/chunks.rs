@@ -1,11 +1,11 @@
 //! The chunks on a data disk during a recovery. Each gets a second name, a hard link, so that its
 //! file survives if `MooseFS` deletes it as unknown, outdated or surplus.
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use cias_host::system::Sysroot;
 use cias_host::{clock, files, hex};
 
-use super::store::RECOVERY_DIR;
+use super::store::{RECOVERY_DIR, read_bytes};
 
 /// Where a chunkserver records which file system a disk belongs to.
 pub(crate) const ID_FILE: &str = ".metaid";
@@ -29,7 +29,7 @@ pub fn file_system_of(root: &Sysroot, point: &str) -> Result<u64> {
     if !root.try_exists(&path)? {
         return Ok(0);
     }
-    let bytes = std::fs::read(root.path(&path)).with_context(|| format!("reading {path}"))?;
+    let bytes = read_bytes(root, &path)?;
     Ok(bytes.try_into().map_or(0, u64::from_be_bytes))
 }
 

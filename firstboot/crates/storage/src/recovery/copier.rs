@@ -22,7 +22,7 @@ use super::bundle::{self, BundleWriter};
 use super::confirm::Confirmer;
 use super::hold::RECOVERING_MARKER;
 use super::settings::SiteSettings;
-use super::status::{self, CopyStatus};
+use super::status::{CopyStatus, STATUS_FILE};
 use super::store;
 use crate::disks;
 use crate::moosefs::daemon::{MfsDaemon, services_were_stopped};
@@ -157,9 +157,10 @@ impl Copier {
         for (point, assignment) in &self.assignments {
             let mut assignment = lock(assignment);
             assignment.fingerprint = self.fingerprint;
-            statuses.insert(point, assignment.status.clone());
+            statuses.insert(point.clone(), assignment.status.clone());
         }
-        status::publish(&self.root, &statuses)
+        STATUS_FILE.write_if_changed(&self.root, &statuses)?;
+        Ok(())
     }
 
     fn wanted_points(&mut self) -> Result<Vec<String>> {

@@ -261,11 +261,7 @@ impl SealedSettings {
 
 /// Names the site key without revealing it.
 pub fn key_id(site: &Site) -> Result<String> {
-    Ok(hex::encode(keyed_hash(
-        &site.secrets.key,
-        "cias key id",
-        b"",
-    )?))
+    keyed_hash(&site.secrets.key, "cias key id", b"").map(hex::encode)
 }
 
 fn derive_key(site_key: &str) -> Result<String> {

@@ -5,11 +5,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::Result;
+use cias_host::clock;
 use cias_host::system::Sysroot;
-use cias_host::{clock, files};
+use cias_platform::json_file::{JsonFile, Strict};
 use serde::{Deserialize, Serialize};
 
-const STATUS_FILE: &str = "/run/cias/bundles.json";
+pub(super) static STATUS_FILE: JsonFile<BTreeMap<String, CopyStatus>, Strict> =
+    JsonFile::local("/run/cias/bundles.json", 0o644);
 
 /// How long a bundle may fail or hang before that is reported. A takeover or a busy disk takes less.
 const TOLERANCE: Duration = Duration::from_mins(5);
@@ -40,12 +42,7 @@ impl CopyStatus {
 
 /// By mount point.
 pub fn read(root: &Sysroot) -> Result<BTreeMap<String, CopyStatus>> {
-    Ok(root.try_read_json(STATUS_FILE)?.unwrap_or_default())
-}
-
-pub(super) fn publish(root: &Sysroot, all: &BTreeMap<&String, CopyStatus>) -> Result<()> {
-    files::write_if_changed(&root.path(STATUS_FILE), serde_json::to_vec(all)?, 0o644)?;
-    Ok(())
+    STATUS_FILE.read_or_default(root)
 }
 
 /// A sentence for each bundle that is out of date.

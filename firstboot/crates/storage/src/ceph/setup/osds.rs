@@ -3,8 +3,8 @@
 use std::fs::File;
 
 use anyhow::{Context, Result, bail, ensure};
-use cias_host::files;
 use cias_host::system::{Sysroot, System};
+use cias_host::{files, outcome};
 use cias_machine::data_disks::{DiskVerdict, PlannedDisk};
 use cias_machine::facts::disks::{Disk, DiskSignatures};
 use cias_machine::facts::signatures::{Signature, SignatureKind};
@@ -83,9 +83,8 @@ impl OsdInventory {
     }
 
     fn volumes_on(&self, disk: &Disk) -> impl Iterator<Item = &OsdVolume> {
-        self.volumes.iter().filter(|volume| {
-            volume.is_on(&disk.path) || disk.partitions.iter().any(|it| volume.is_on(&it.path))
-        })
+        let is_on_disk = |volume: &&OsdVolume| disk.device_paths().any(|path| volume.is_on(path));
+        self.volumes.iter().filter(is_on_disk)
     }
 
     /// The OSDs whose data is on `disk`.
@@ -131,30 +130,25 @@ pub(super) fn unreleased_osd_disks(system: &System, site: &Site) -> Result<Vec<S
     if record.osd_disks.iter().all(OsdDisk::awaits_osd) {
         return Ok(Vec::new());
     }
-    let plan = DataDisks::new(site).osd_candidates(system)?;
-    Ok(plan
-        .iter()
-        .map(|planned| &planned.disk)
-        .filter(|disk| {
-            disk.carries_osd() && !record.osd_disk(disk).is_some_and(OsdDisk::awaits_osd)
-        })
-        .map(|disk| disk.path.display().to_string())
-        .collect())
+    let mut paths = Vec::new();
+    for PlannedDisk { disk, .. } in DataDisks::new(site).osd_candidates(system)? {
+        if disk.carries_osd() && !record.osd_disk(&disk).is_some_and(OsdDisk::awaits_osd) {
+            paths.push(disk.path.display().to_string());
+        }
+    }
+    Ok(paths)
 }
 
 /// Tries each disk that is not settled, whether or not another fails.
 pub(super) fn settle_disks(system: &System, site: &Site, announce: &dyn Fn(&str)) -> Result<()> {
     let _lock = lock(&system.root)?;
-    let mut failures = Vec::new();
+    let mut results = Vec::new();
     for entry in DiskRecord::read(&system.root)?.osd_disks {
-        if entry.state != OsdDiskState::Settled
-            && let Err(error) = settle_disk(system, site, &entry, announce)
-        {
-            failures.push(format!("{error:#}"));
+        if entry.state != OsdDiskState::Settled {
+            results.push(settle_disk(system, site, &entry, announce).map(drop));
         }
     }
-    ensure!(failures.is_empty(), "{}", failures.join("; "));
-    Ok(())
+    outcome::join_errors(results)
 }
 
 /// Returns whether the disk has an OSD of this cluster now. The caller holds the [`lock`].

@@ -13,14 +13,13 @@ use cias_platform::cluster::{durability, liveness};
 use cias_platform::packages::PENDING_PACKAGE;
 use cias_platform::pmxcfs::cias::LEDGER_DIR;
 use cias_site::Site;
-use cias_state::runtime;
 use nix::fcntl::Flock;
 
 use super::decide::{ProofAbility, final_round};
 use super::{parse_round, read_round, round_or_stock};
 use crate::moosefs::account::{SECRET_MODE, has_secret_access, secret_owner};
-use crate::moosefs::config_file::{ConfigFile, GENERATED_HEADER, MFS_CONFIG_DIR};
-use crate::moosefs::daemon::MfsDaemon;
+use crate::moosefs::config_file::{ConfigFile, GENERATED_HEADER, ensure_config_dir};
+use crate::moosefs::daemon::{MfsDaemon, lock_in_run_dir};
 use crate::moosefs::key_file::{KEY_FILE_SETTING, KeyFile};
 use crate::moosefs::password::MountPassword;
 use crate::moosefs::{detect, old_mount};
@@ -39,14 +38,9 @@ const DAEMONS: [(MfsDaemon, ConfigFile); 3] = [
     (MfsDaemon::Chunkserver, ConfigFile::Chunkserver),
 ];
 
-fn lock(root: &Sysroot, path: &str) -> Result<Flock<File>> {
-    files::create_dir(&root.path(runtime::RUN_DIR), 0o755)?;
-    files::lock_blocking(&root.path(path))
-}
-
 /// Has the rounds turn the proof off until the result is dropped, or this process dies.
 pub fn suspend_proof(root: &Sysroot) -> Result<Flock<File>> {
-    lock(root, SUSPENSION_LOCK)
+    lock_in_run_dir(root, SUSPENSION_LOCK)
 }
 
 pub(super) fn is_proof_suspended(root: &Sysroot) -> Result<bool> {
@@ -97,7 +91,7 @@ pub(in crate::moosefs) fn is_key_file_current(root: &Sysroot, site: &Site) -> Re
 
 /// Brings the key file up to date, if this node's `MooseFS` can use one. Returns the round.
 pub(in crate::moosefs) fn follow_cluster(root: &Sysroot, site: &Site) -> Result<KeyFile> {
-    let _lock = lock(root, KEY_FILE_LOCK)?;
+    let _lock = lock_in_run_dir(root, KEY_FILE_LOCK)?;
     let round = wanted_round(root)?;
     let text = key_file_text(&round, site);
     if !detect::can_prove_key(root)? || has_text(root, &text)? {
@@ -112,9 +106,7 @@ pub(in crate::moosefs) fn follow_cluster(root: &Sysroot, site: &Site) -> Result<
         files::rewrite(&path, text)?;
         return Ok(round);
     }
-    if !root.exists(MFS_CONFIG_DIR) {
-        files::create_dir(&root.path(MFS_CONFIG_DIR), 0o755)?;
-    }
+    ensure_config_dir(root)?;
     files::write(&path, text, SECRET_MODE)?;
     files::set_owner(&path, secret_owner(root)?)?;
     Ok(round)

@@ -10,14 +10,14 @@ use cias_platform::storage::DISKLESS_MARKER;
 use cias_state::role::MasterRole;
 use cias_state::step::StepFinding;
 
-use super::super::data_disks::{DataDisk, mounted_data_disks};
+use super::super::data_disks::mounted_data_disks;
 use super::super::decide::{self, Chunkserver, round_trash_time};
 use super::super::dialect::Dialect;
 use super::super::mount_point::{MFS_MOUNT_POINT, is_moosefs_mounted};
 use super::super::{goal, metadata, trash_time};
 use super::daemons::wants_chunkserver;
-use super::mount::{is_mount_dead, wait_for_metadata_server};
-use super::{MooseFsStep, StepContext, first_disk, retry};
+use super::mount::{is_mount_dead, succeeds_within, wait_for_metadata_server};
+use super::{MooseFsStep, StepContext, first_disk};
 use crate::moosefs::password::CLIENTS_DIRECTORY;
 
 /// The top-level directories in `MooseFS` that Proxmox VE and this program use.
@@ -52,12 +52,8 @@ impl Action {
             Self::CreateDirectory(name) => format!("make {MFS_MOUNT_POINT}/{name}"),
             Self::MarkDiskless => "record that no node has a data disk yet".to_owned(),
             Self::UseFirstDisk => first_disk::USE_FIRST_DISK.to_owned(),
-            Self::SetGoal(goal) => {
-                format!(
-                    "have {goal} {} of each chunk",
-                    if *goal == 1 { "copy" } else { "copies" }
-                )
-            }
+            Self::SetGoal(1) => "have 1 copy of each chunk".to_owned(),
+            Self::SetGoal(goal) => format!("have {goal} copies of each chunk"),
             Self::SetTrashTime { new, .. } => format!("keep deleted files for {new} s"),
             Self::WaitForChunkserver => {
                 "wait until the metadata server knows this node's chunkserver".to_owned()
@@ -166,7 +162,7 @@ fn wait_for_own_chunkserver(node: &StepContext, dialect: &Dialect, system: &Syst
         list_chunkservers(node, dialect)
             .is_ok_and(|servers| is_own_chunkserver_connected(node, &servers))
     };
-    if retry::succeeds_within(system.runner, CONNECT_ATTEMPTS, is_connected)? {
+    if succeeds_within(system.runner, CONNECT_ATTEMPTS, is_connected)? {
         return Ok(());
     }
     Err(ErrorClass::TryLater.error(format!(
@@ -182,12 +178,8 @@ fn wait_for_own_chunkserver(node: &StepContext, dialect: &Dialect, system: &Syst
 fn metaid_hint(system: &System) -> String {
     // The hint only adds to another error, so a failure to list the disks just omits it.
     let disks = mounted_data_disks(system).unwrap_or_default();
-    let has_metaid = |disk: &DataDisk| system.root.exists(&format!("{}/.metaid", disk.mount_point));
-    let points: Vec<String> = disks
-        .into_iter()
-        .filter(has_metaid)
-        .map(|disk| disk.mount_point)
-        .collect();
+    let mut points: Vec<String> = disks.into_iter().map(|disk| disk.mount_point).collect();
+    points.retain(|point| system.root.exists(&format!("{point}/.metaid")));
     if points.is_empty() {
         return String::new();
     }

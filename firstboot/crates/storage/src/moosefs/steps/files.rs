@@ -11,12 +11,13 @@ use cias_state::step::StepFinding;
 
 use super::super::account::{SECRET_MODE, has_secret_access, secret_owner};
 use super::super::conf::{DRAIN_MARKER, MAX_REVEALED_BYTES, render_closed_exports, render_config};
-use super::super::config_file::{ConfigFile, GENERATED_HEADER, MFS_CONFIG_DIR};
+use super::super::config_file::{
+    ConfigFile, GENERATED_HEADER, ensure_config_dir, normalized_lines,
+};
 use super::super::daemon::MfsDaemon;
 use super::super::data_disks::{DiskAccess, mounted_data_disks};
 use super::super::dialect::Dialect;
 use super::super::key_rounds::{self, local as own_key};
-use super::super::parse::normalized_lines;
 use super::super::password::{self, MountPassword};
 use super::super::{auth, detect, open_mounts};
 use super::{MooseFsStep, StepContext};
@@ -89,9 +90,7 @@ impl Action {
                     remember_configured_disks(root)?;
                 }
                 daemon_reading(*file).mark_needs_reload(root)?;
-                if !root.exists(MFS_CONFIG_DIR) {
-                    files::create_dir(&root.path(MFS_CONFIG_DIR), 0o755)?;
-                }
+                ensure_config_dir(root)?;
 
                 let path = file.path();
                 if !has_secret(text) {
@@ -175,15 +174,10 @@ fn plan(node: &StepContext, dialect: &Dialect, system: &System) -> Result<Vec<Ac
         } else {
             None
         };
-
-        let is_ours = existing
-            .as_ref()
-            .is_some_and(|existing| existing.starts_with(GENERATED_HEADER));
-        let is_current =
-            is_ours && existing.as_deref().map(normalized_lines) == Some(normalized_lines(&wanted));
-        let lacks_padding = existing
-            .as_ref()
-            .is_some_and(|text| password::is_in_exports(text) && text.len() <= MAX_REVEALED_BYTES);
+        let text = existing.as_deref().unwrap_or_default();
+        let is_ours = text.starts_with(GENERATED_HEADER);
+        let is_current = is_ours && normalized_lines(text) == normalized_lines(&wanted);
+        let lacks_padding = password::is_in_exports(text) && text.len() <= MAX_REVEALED_BYTES;
         let has_right_access =
             !has_secret(&wanted) || has_secret_access(&system.root, &file.path())?;
         if is_current && !lacks_padding && has_right_access {

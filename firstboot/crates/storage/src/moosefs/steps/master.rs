@@ -129,8 +129,7 @@ fn create_empty_file_system(node: &StepContext, dialect: &Dialect, system: &Syst
 /// Moves the leftovers of an interrupted creation to a separate directory, so that they do not mix
 /// with the new metadata.
 fn set_aside_leftovers(system: &System) -> Result<()> {
-    let names = metadata::list_directory(&system.root, MFS_DATA_DIR)?;
-    let leftovers = metadata::metadata_files(names.iter().map(String::as_str));
+    let leftovers = metadata::local_files(&system.root)?;
     if leftovers.is_empty() {
         return Ok(());
     }
@@ -138,7 +137,7 @@ fn set_aside_leftovers(system: &System) -> Result<()> {
     let now = clock::unix_now();
     let directory = format!("{MFS_DATA_DIR}/cut-off.{now}");
     files::create_dir(&system.root.path(&directory), 0o750)?;
-    for name in leftovers {
+    for name in &leftovers {
         let aside = system.root.path(&directory).join(name);
         files::rename(&data_path(&system.root, name), &aside)?;
     }

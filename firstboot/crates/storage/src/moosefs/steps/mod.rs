@@ -20,7 +20,6 @@ mod protect;
 mod restorable;
 #[cfg(test)]
 mod resume_tests;
-mod retry;
 mod stopped;
 #[cfg(test)]
 pub(super) mod testing;

@@ -5,16 +5,16 @@ use std::time::Duration;
 
 use anyhow::Result;
 use cias_host::outcome::ErrorClass;
-use cias_host::runner::Command;
+use cias_host::runner::{Command, Runner};
 use cias_host::system::System;
-use cias_host::wait::Wait;
+use cias_host::wait::{POLL_INTERVAL, Wait};
 use cias_platform::init;
 use cias_state::step::StepFinding;
 
 use super::super::dialect::Dialect;
 use super::super::mount_point::{self, MFS_MOUNT_POINT, MountState, mount_state};
 use super::super::{MASTER_HOSTNAME, direct_io, locality, noexec, old_mount, open_mounts};
-use super::{MooseFsStep, StepContext, protect, require_master_hostname, retry};
+use super::{MooseFsStep, StepContext, protect, require_master_hostname};
 use crate::moosefs::protocol;
 
 /// How often a node that has just found its Master tries to reach the metadata server: for 20 s if
@@ -51,10 +51,31 @@ pub(super) fn foreign_mount_error(kind: &str) -> anyhow::Error {
     ))
 }
 
+/// Whether `probe` succeeds in at most `attempts` calls, [`POLL_INTERVAL`] apart.
+///
+/// This counts attempts instead of watching a deadline, because a probe fails at once if the port
+/// is closed, but takes up to five seconds if the Master is still booting or overloaded. Such a
+/// Master is worth minutes of waiting: after a failure the agent retries only with growing delays.
+pub(super) fn succeeds_within(
+    runner: &dyn Runner,
+    attempts: u32,
+    mut probe: impl FnMut() -> bool,
+) -> Result<bool> {
+    for attempt in 0..attempts {
+        if attempt > 0 {
+            runner.sleep(POLL_INTERVAL)?;
+        }
+        if probe() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
 /// Waits until the metadata server answers.
 pub(super) fn wait_for_metadata_server(node: &StepContext, system: &System) -> Result<()> {
     let vip = node.site.network.vip;
-    if retry::succeeds_within(system.runner, SERVER_ATTEMPTS, || node.is_server_up())? {
+    if succeeds_within(system.runner, SERVER_ATTEMPTS, || node.is_server_up())? {
         return Ok(());
     }
     Err(ErrorClass::TryLater.error(format!(
@@ -165,4 +186,29 @@ fn apply(node: &StepContext, dialect: &Dialect, system: &System) -> Result<Vec<S
     wait_for_metadata_server(node, system)?;
     mount(node, dialect, system)?;
     Ok(Vec::new())
+}
+
+#[cfg(test)]
+mod tests {
+    use cias_platform::programs::Fake;
+
+    use super::*;
+
+    #[test]
+    fn slow_probes_extend_the_wait_and_fast_ones_do_not() {
+        for (probe_seconds, succeeds, waited_seconds) in [(0, false, 20), (5, true, 120)] {
+            let fake = Fake::default();
+            let is_up_after_two_minutes = || {
+                fake.sleep(Duration::from_secs(probe_seconds)).unwrap();
+                fake.time_slept() >= Duration::from_mins(2)
+            };
+
+            let result = succeeds_within(&fake, 41, is_up_after_two_minutes).unwrap();
+
+            assert_eq!(
+                (result, fake.time_slept().as_secs()),
+                (succeeds, waited_seconds)
+            );
+        }
+    }
 }

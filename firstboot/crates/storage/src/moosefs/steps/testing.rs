@@ -15,9 +15,9 @@ use cias_state::testing;
 use nix::sys::stat::{major, minor};
 
 use super::super::account::{daemon_account, is_owned_by};
+use super::super::config_file::normalized_lines;
 use super::super::data_disks::is_read_only;
 use super::super::mount_point::MFS_MOUNT_POINT;
-use super::super::parse::normalized_lines;
 use super::super::{MFS_DATA_DIR, metadata, web};
 use super::*;
 

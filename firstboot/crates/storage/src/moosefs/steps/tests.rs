@@ -96,7 +96,7 @@ fn a_founder_makes_the_file_system_once_and_a_second_run_does_nothing() {
             ["/data/disk1", "/data/disk2"]
         };
         assert_eq!(
-            super::super::parse::normalized_lines(&disks),
+            super::super::config_file::normalized_lines(&disks),
             wanted,
             "{dialect:?}"
         );
@@ -145,7 +145,7 @@ fn a_broken_disk_does_not_keep_the_others_from_serving() {
                 fs::remove_dir(root.path("/data/disk2")).unwrap();
             }
             assert!(provision(&world, true).contains(&"mfschunkserver start".to_owned()));
-            let disks = super::super::parse::normalized_lines(
+            let disks = super::super::config_file::normalized_lines(
                 &root.read_text("/etc/mfs/mfshdd.cfg").unwrap(),
             );
             let points: Vec<&str> = disks
