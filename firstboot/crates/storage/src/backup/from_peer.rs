@@ -11,7 +11,7 @@ use cias_host::runner::Command;
 use cias_host::system::{Sysroot, System};
 use cias_platform::backup_jobs::GATEWAY_ARCHIVE;
 use cias_platform::cluster::members::Members;
-use cias_platform::json_file::{JsonFile, Lenient};
+use cias_platform::json_file::{JsonFile, Replaceable};
 use cias_platform::pmxcfs;
 use serde::{Deserialize, Serialize};
 
@@ -21,10 +21,11 @@ use crate::definitions::config::LOCAL_BACKUP_DIR;
 
 const FETCH_TIMEOUT: Duration = Duration::from_hours(6);
 
-static ANNOUNCED_ARCHIVE: JsonFile<HeldArchive, Lenient> = JsonFile::shared(GATEWAY_ARCHIVE);
+/// If an unreadable file counted as missing, a former holder would announce its older archive.
+static ANNOUNCED_ARCHIVE: JsonFile<HeldArchive, Replaceable> = JsonFile::shared(GATEWAY_ARCHIVE);
 
 /// An archive on a node's own disk.
-#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct HeldArchive {
     node: String,
     name: String,
@@ -39,11 +40,10 @@ fn archive_path(name: &str) -> String {
     format!("{LOCAL_BACKUP_DIR}/dump/{name}")
 }
 
-/// This node's newest archive, if it is newer than the announced one.
-fn unannounced_archive(root: &Sysroot) -> Option<HeldArchive> {
+/// This node's newest archive, if it is newer than the `announced` one.
+fn unannounced_archive(root: &Sysroot, announced: Option<&HeldArchive>) -> Option<HeldArchive> {
     let names = root.list_dir(&archive_path(""));
     let name = newest_gateway_archive(&names)?;
-    let announced = ANNOUNCED_ARCHIVE.read(root);
     if announced.is_some_and(|announced| announced.name.as_str() >= name) {
         return None;
     }
@@ -56,7 +56,8 @@ fn unannounced_archive(root: &Sysroot) -> Option<HeldArchive> {
 
 /// Tells the other nodes of a new archive on this one.
 pub fn announce_own_archive(root: &Sysroot) -> Result<()> {
-    let Some(archive) = unannounced_archive(root) else {
+    let announced = ANNOUNCED_ARCHIVE.read(root)?;
+    let Some(archive) = unannounced_archive(root, announced.as_ref()) else {
         return Ok(());
     };
     ANNOUNCED_ARCHIVE.write(root, &archive)
@@ -70,7 +71,8 @@ fn current_copy(root: &Sysroot, archive: &HeldArchive) -> Option<String> {
 
 /// The name of an archive that is newer than this node's copy, on a node that is online.
 pub(super) fn newer_archive(root: &Sysroot) -> Option<String> {
-    let archive = unannounced_archive(root).or_else(|| ANNOUNCED_ARCHIVE.read(root))?;
+    let announced = ANNOUNCED_ARCHIVE.read(root).ok()?;
+    let archive = unannounced_archive(root, announced.as_ref()).or(announced)?;
     if current_copy(root, &archive).is_some() {
         return None;
     }
@@ -81,7 +83,7 @@ pub(super) fn newer_archive(root: &Sysroot) -> Option<String> {
 pub(super) fn copy_newest_archive(system: &System) -> Result<CopyOutcome> {
     let root = &system.root;
     announce_own_archive(root)?;
-    let Some(archive) = ANNOUNCED_ARCHIVE.read(root) else {
+    let Some(archive) = ANNOUNCED_ARCHIVE.read(root)? else {
         return Ok(CopyOutcome::NoArchive);
     };
     if let Some(name) = current_copy(root, &archive) {
@@ -130,5 +132,32 @@ mod tests {
         let outcome = copy_newest_archive(&Fake::default().on(tree.root())).unwrap();
         assert_eq!(outcome, CopyOutcome::UpToDate(new.to_owned()));
         assert!(root.read_text(GATEWAY_ARCHIVE).unwrap().contains(new));
+    }
+
+    #[test]
+    fn an_unreadable_announcement_is_not_replaced() {
+        let old = archive_path("vzdump-qemu-100-2014_03_10-02_00_01.vma");
+        // Not even root can read a link to itself.
+        let tree = Tree::from_text(&format!(
+            "/etc/pve/local -> nodes/a\n{old} = old\n{GATEWAY_ARCHIVE} -> gateway-archive.json\n"
+        ));
+        let root = tree.root();
+
+        assert!(announce_own_archive(&root).is_err());
+        assert!(copy_newest_archive(&Fake::default().on(tree.root())).is_err());
+        assert!(root.path(GATEWAY_ARCHIVE).is_symlink());
+    }
+
+    #[test]
+    fn a_damaged_announcement_is_replaced() {
+        let name = "vzdump-qemu-100-2014_03_10-02_00_01.vma";
+        let tree = Tree::from_text(&format!(
+            "/etc/pve/local -> nodes/a\n{} = old\n{GATEWAY_ARCHIVE} = {{\n",
+            archive_path(name)
+        ));
+        let root = tree.root();
+
+        announce_own_archive(&root).unwrap();
+        assert!(root.read_text(GATEWAY_ARCHIVE).unwrap().contains(name));
     }
 }
