@@ -60,7 +60,9 @@ pub(crate) fn of_three_nodes(rack: &mut Rack) -> Result<()> {
     assert_runs_on(rack, 101, 0)?;
 
     let is_removed = format!("[ ! -e /etc/pve/nodes/{name} ]");
-    cut(rack, 1, "cias watch nodes --later 30", &is_removed)?;
+    let watch = "cias watch nodes --later 30";
+    rack.wait_on(1, &format!("{watch} --dry-run | grep '{name} is removed'"))?;
+    cut(rack, 1, watch, &is_removed)?;
     rack.wait_until_healthy(2)
 }
 
@@ -112,5 +114,5 @@ fn thaw(rack: &Rack) -> Result<()> {
     rack.servers[0].power_on()?;
     rack.wait_until_joined(2)?;
     rack.wait_for_guest_writes(1, 102)?;
-    rack.wait_on(1, "qm stop 102 && qm destroy 102")
+    rack.wait_on(1, "qm stop 102 && rm /etc/pve/local/qemu-server/102.conf")
 }
