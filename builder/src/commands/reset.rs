@@ -8,7 +8,7 @@ use cias_host::outcome::ErrorClass;
 use clap::Args;
 use serde::Serialize;
 
-use crate::image::stock_view::SourceReader;
+use crate::formats::iso9660::StoredBytes;
 use crate::io::progress::Progress;
 use crate::io::workdir::WorkDir;
 use crate::io::{copy, output, stdout_image, workdir};
@@ -43,7 +43,6 @@ struct ResetReport {
 pub fn run(args: &ResetArgs) -> Result<()> {
     let out = args.out.as_deref().unwrap_or(&args.iso);
     let to_stdout = stdout_image::is_stdout(out);
-    let progress = Progress::new();
     let interrupt = Interrupt::install()?;
     // Without --out, the built ISO itself is replaced.
     let replaces = args.force || args.out.is_none();
@@ -58,8 +57,8 @@ pub fn run(args: &ResetArgs) -> Result<()> {
     })?;
 
     let sha256 = workdir::with_workdir(out, &interrupt, |workdir| {
-        let sha256 = copy_stock_iso(&stock_iso, workdir, progress, &interrupt)?;
-        workdir.publish(out, replaces, progress, &interrupt)?;
+        let sha256 = copy_stock_iso(&stock_iso, workdir, &interrupt)?;
+        workdir.publish(out, replaces, &interrupt)?;
         Ok(sha256)
     })?;
 
@@ -97,20 +96,14 @@ fn open_built_iso(path: &Path) -> Result<StockIso> {
 fn copy_stock_iso(
     stock_iso: &StockIso,
     workdir: &WorkDir,
-    progress: Progress,
     interrupt: &Interrupt,
 ) -> Result<String> {
     let source = stock_iso.image.source();
-    let mut phase = progress.start_phase("copy", stock_iso.image.size());
-    let mut stream = SourceReader::new(source.as_ref());
-    let sha256 = copy::copy_and_hash(
-        &mut stream,
-        &workdir.image_file,
-        |_| (),
-        interrupt,
-        &mut phase,
-    )
-    .context("writing the stock ISO")?;
+    let mut phase = Progress::new().start_phase("copy", stock_iso.image.size());
+    let mut stream = StoredBytes::all_of(source.as_ref());
+    let target = &workdir.image_file;
+    let sha256 = copy::copy_and_hash(&mut stream, target, |_| (), interrupt, &mut phase)
+        .context("writing the stock ISO")?;
     phase.finish();
     stock_iso.require_recorded_sha256(&sha256)?;
     Ok(sha256)

@@ -6,7 +6,8 @@ use std::io::{BufRead, BufReader, Read, Seek, SeekFrom};
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use ruzstd::decoding::StreamingDecoder;
 
-use super::unsupported::UnsupportedFormat;
+use super::UnsupportedFormat;
+use crate::io::copy::read_at_most;
 
 /// Largest unpacked segment; the rest of a larger one is not read.
 const MAX_SEGMENT_BYTES: u64 = 1 << 30;
@@ -41,8 +42,7 @@ pub(crate) fn scan(initrd: impl Read + Seek, depth: ScanDepth) -> Result<InitrdC
     let mut contents = InitrdContents::default();
     loop {
         skip_zeros(&mut input)?;
-        let mut magic = Vec::new();
-        input.by_ref().take(6).read_to_end(&mut magic)?;
+        let magic = read_at_most(&mut input, 6)?;
         input.seek_relative(-i64::try_from(magic.len())?)?;
 
         let (format, init) = match magic[..] {

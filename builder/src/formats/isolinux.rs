@@ -38,7 +38,7 @@ pub(crate) const NOTICE_FILE: &str = "cias.txt";
 /// (`COMMAND_LINE_SIZE`, arch/x86/include/asm/setup.h).
 const MAX_KERNEL_LINE: usize = 2047;
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct BootMenu {
     /// Value of `default`, if set.
     pub(crate) default: Option<String>,
@@ -61,6 +61,12 @@ pub(crate) struct BootLabel {
 }
 
 impl BootLabel {
+    /// The kernel arguments, except those that name initrds.
+    pub(crate) fn args_without_initrds(&self) -> impl Iterator<Item = &str> {
+        let args = self.append.iter().flat_map(|text| text.split_whitespace());
+        args.filter(|arg| !arg.starts_with("initrd="))
+    }
+
     /// The initrd files, from the setting or from the kernel arguments.
     pub(crate) fn initrds(&self) -> Vec<&str> {
         let args = self.append.iter().flat_map(|text| text.split_whitespace());
@@ -93,12 +99,7 @@ pub(crate) fn global_setting<'a>(text: &'a str, key: &str) -> Option<&'a str> {
 
 /// Reads a configuration.
 pub(crate) fn parse(text: &str) -> BootMenu {
-    let mut menu = BootMenu {
-        default: None,
-        graphical: false,
-        append: None,
-        labels: Vec::new(),
-    };
+    let mut menu = BootMenu::default();
     for (key, value) in text.lines().filter_map(parse_setting) {
         let owned = Some(value.to_owned());
         match (key.as_str(), menu.labels.last_mut()) {
@@ -136,6 +137,12 @@ impl BootMenu {
         file.strip_suffix(".c32").map(|_| program)
     }
 
+    /// The names of all labels, with commas between them.
+    pub(crate) fn label_names(&self) -> String {
+        let names = self.labels.iter().map(|label| label.name.as_str());
+        names.collect::<Vec<_>>().join(", ")
+    }
+
     /// The label that starts the normal stock installation: the default one, or `linux`.
     pub(crate) fn normal_label(&self) -> Result<&BootLabel> {
         let default = self
@@ -155,15 +162,10 @@ impl BootMenu {
             }
         }
 
-        let known: Vec<_> = self
-            .labels
-            .iter()
-            .map(|label| label.name.as_str())
-            .collect();
         Err(ErrorClass::BadInput.error(format!(
             "the boot menu has no default label and no label `linux` with kernel and initrd, \
              found labels: [{}]; use the unchanged stock ISO",
-            known.join(", ")
+            self.label_names()
         )))
     }
 }
@@ -200,9 +202,6 @@ pub(crate) fn render(stock_text: &str, extra_args: &[String]) -> Result<String> 
         format!("ontimeout {DEFAULT_LABEL}"),
         format!("display {NOTICE_FILE}"),
         String::new(),
-    ]);
-
-    lines.extend([
         format!("label {DEFAULT_LABEL}"),
         format!("linux {BOOT_CHECK_FILE}"),
         String::new(),
@@ -211,11 +210,7 @@ pub(crate) fn render(stock_text: &str, extra_args: &[String]) -> Result<String> 
         (DIRECT_LABEL, &[UNATTENDED_ARG][..]),
         (REINSTALL_LABEL, &[UNATTENDED_ARG, REINSTALL_ARG]),
     ] {
-        let args = extra_args
-            .iter()
-            .map(String::as_str)
-            .chain(args.iter().copied());
-        lines.extend(label_lines(name, normal, args)?);
+        lines.extend(label_lines(name, normal, extra_args, args)?);
         lines.push(String::new());
     }
 
@@ -245,11 +240,6 @@ fn sets_any_of(line: &str, keywords: &[&str]) -> bool {
 /// The text above the prompt: what happens automatically, when, and how to stop it. The text has
 /// the same length for every site.
 pub(crate) fn boot_notice(stock_text: &str, site: &str) -> String {
-    let labels: Vec<String> = parse(stock_text)
-        .labels
-        .into_iter()
-        .map(|label| label.name)
-        .collect();
     format!(
         "\r\nCIAS, site {site:MAX_SITE_NAME$}\r\n\
          In {} seconds this server INSTALLS ITSELF WITHOUT A QUESTION;\r\n\
@@ -257,14 +247,15 @@ pub(crate) fn boot_notice(stock_text: &str, site: &str) -> String {
          Any key stops the clock. Then type: {DEFAULT_LABEL} to go on, {REINSTALL_LABEL} to install\r\n\
          once more (ALL DATA IS LOST), or a label of the vendor's: {}\r\n\r\n",
         TIMEOUT_TENTHS / 10,
-        text::line(&labels.join(", "))
+        text::line(&parse(stock_text).label_names())
     )
 }
 
-fn label_lines<'a>(
+fn label_lines(
     name: &str,
-    normal: &'a BootLabel,
-    extra_args: impl Iterator<Item = &'a str>,
+    normal: &BootLabel,
+    extra_args: &[String],
+    own_args: &[&str],
 ) -> Result<Vec<String>> {
     let mut lines = vec![format!("label {name}")];
     if let Some(kernel) = &normal.kernel {
@@ -274,12 +265,9 @@ fn label_lines<'a>(
         lines.push(format!("initrd {initrd}"));
     }
 
-    let args: Vec<&str> = normal
-        .append
-        .as_deref()
-        .into_iter()
-        .chain(extra_args)
-        .collect();
+    let mut args = Vec::from_iter(normal.append.as_deref());
+    args.extend(extra_args.iter().map(String::as_str));
+    args.extend(own_args);
     let args = args.join(" ");
     require_kernel_line_fits(normal.kernel.as_deref().unwrap_or_default(), &args)?;
     lines.push(format!("append {args}"));

@@ -6,6 +6,8 @@ use std::io::{self, Read, Write};
 use anyhow::{Context, Result, ensure};
 use md5::{Digest, Md5};
 
+use crate::io::copy::read_at_most;
+
 /// Bytes of the header before its blobs.
 const FIXED_HEADER_BYTES: usize = 12288;
 /// The header's length is a multiple of this, and each extent begins with so many bytes.
@@ -44,13 +46,9 @@ pub fn write(
     for numbers in numbers.chunks(CLUSTERS_PER_EXTENT) {
         let mut extent = vec![0; SECTOR_BYTES];
         for (slot, number) in numbers.iter().enumerate() {
-            let mut cluster = Vec::new();
-            let count = content
-                .by_ref()
-                .take(CLUSTER_BYTES)
-                .read_to_end(&mut cluster)
-                .context("reading the system")?;
-            on_progress(count as u64)?;
+            let mut cluster =
+                read_at_most(&mut content, CLUSTER_BYTES).context("reading the system")?;
+            on_progress(cluster.len() as u64)?;
             cluster.resize(cluster.len().next_multiple_of(BLOCK_BYTES), 0);
 
             let mut mask = 0_u16;
@@ -62,23 +60,15 @@ pub fn write(
                 mask |= 1 << bit;
                 extent.extend_from_slice(block);
             }
-            write_at(
-                &mut extent,
-                40 + 8 * slot,
-                &[
-                    &mask.to_be_bytes()[..],
-                    &[0, DEVICE_ID],
-                    &number.to_be_bytes(),
-                ]
-                .concat(),
-            );
+            let entry = 40 + 8 * slot;
+            write_at(&mut extent, entry, &mask.to_be_bytes());
+            write_at(&mut extent, entry + 3, &[DEVICE_ID]);
+            write_at(&mut extent, entry + 4, &number.to_be_bytes());
         }
         let blocks = u16::try_from((extent.len() - SECTOR_BYTES) / BLOCK_BYTES)?;
-        write_at(
-            &mut extent,
-            0,
-            &[&b"VMAE\0\0"[..], &blocks.to_be_bytes(), ARCHIVE_UUID].concat(),
-        );
+        write_at(&mut extent, 0, b"VMAE");
+        write_at(&mut extent, 6, &blocks.to_be_bytes());
+        write_at(&mut extent, 8, ARCHIVE_UUID);
         let md5 = Md5::digest(&extent[..SECTOR_BYTES]);
         write_at(&mut extent, 24, &md5);
         out.write_all(&extent).context("writing the image")?;
@@ -106,11 +96,8 @@ fn make_header(config: &str, bytes: u64) -> Result<Vec<u8>> {
     let blobs = header.len() - FIXED_HEADER_BYTES;
     header.resize(header.len().next_multiple_of(SECTOR_BYTES), 0);
     let sizes = [be32(FIXED_HEADER_BYTES)?, be32(blobs)?, be32(header.len())?].concat();
-    write_at(
-        &mut header,
-        0,
-        &[&b"VMA\0\0\0\0\x01"[..], ARCHIVE_UUID].concat(),
-    );
+    write_at(&mut header, 0, b"VMA\0\0\0\0\x01");
+    write_at(&mut header, 8, ARCHIVE_UUID);
     write_at(&mut header, BLOBS_OFFSET_FIELD, &sizes);
     write_at(&mut header, 4136, &bytes.to_be_bytes());
     let md5 = Md5::digest(&header);
@@ -156,8 +143,8 @@ pub(crate) fn require_whole(
 }
 
 /// Reads the header, and returns for each device number how many clusters must follow.
-fn read_cluster_counts(archive: &mut impl Read) -> Result<Vec<u64>> {
-    let mut header = read_at_most(archive, FIXED_HEADER_BYTES as u64)?;
+fn read_cluster_counts(mut archive: impl Read) -> Result<Vec<u64>> {
+    let mut header = read_at_most(&mut archive, FIXED_HEADER_BYTES as u64)?;
     ensure!(
         header.len() == FIXED_HEADER_BYTES,
         "its header is incomplete"
@@ -183,12 +170,6 @@ fn read_cluster_counts(archive: &mut impl Read) -> Result<Vec<u64>> {
         counts.push(bytes.div_ceil(CLUSTER_BYTES));
     }
     Ok(counts)
-}
-
-fn read_at_most(archive: &mut impl Read, bytes: u64) -> Result<Vec<u8>> {
-    let mut read = Vec::new();
-    archive.take(bytes).read_to_end(&mut read)?;
-    Ok(read)
 }
 
 fn big_endian(bytes: &[u8]) -> u64 {

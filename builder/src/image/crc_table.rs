@@ -78,10 +78,9 @@ fn installer_files(
     crc: impl Fn(&IsoEntry) -> Result<u32>,
 ) -> Result<Vec<StockFileRecord>> {
     let is_read = |entry: &&IsoEntry| {
-        entry.kind == EntryKind::File
-            && INSTALLER_PATH_PREFIXES
-                .iter()
-                .any(|start| entry.path.starts_with(start))
+        INSTALLER_PATH_PREFIXES
+            .iter()
+            .any(|start| entry.path.starts_with(start))
     };
     let record = |entry: &IsoEntry| {
         let crc32 = format!("{:08x}", crc(entry)?);
@@ -91,7 +90,7 @@ fn installer_files(
             crc32,
         })
     };
-    image.entries().filter(is_read).map(record).collect()
+    image.files().filter(is_read).map(record).collect()
 }
 
 /// A placeholder for the CRC table, of the final length.

@@ -13,7 +13,7 @@ use flate2::read::MultiGzDecoder;
 
 use crate::formats::iso9660::{BLOCK_BYTES, IsoImage};
 use crate::formats::vma;
-use crate::io::file_range::FileRange;
+use crate::image::plan::FileRange;
 use crate::io::progress::Progress;
 use crate::io::{copy, quote};
 
@@ -64,10 +64,9 @@ impl GatewayArchive {
         let entry = ARCHIVE_EXTENSIONS
             .iter()
             .find_map(|ending| image.get(&format!("{ARCHIVE_ON_MEDIA}{ending}")))?;
-        let at = u64::from(entry.extents.first()?.block) * BLOCK_BYTES;
         let location = FileRange {
             path: path.to_owned(),
-            offset: at,
+            offset: entry.extents.first()?.offset(),
             bytes: entry.size(),
         };
         Some(Self { location })
@@ -82,11 +81,7 @@ impl GatewayArchive {
 
     /// The extension that fits the content, and the unpacked beginning, except for LZO.
     fn identify(&self) -> Result<(&'static str, Option<String>)> {
-        let mut head = Vec::new();
-        self.location
-            .reader()?
-            .take(CONFIG_SEARCH_BYTES)
-            .read_to_end(&mut head)?;
+        let mut head = copy::read_at_most(self.location.reader()?, CONFIG_SEARCH_BYTES)?;
         let not_an_archive = || {
             self.error(
                 "this is not the archive of a VM",
@@ -99,11 +94,9 @@ impl GatewayArchive {
         }
 
         if extension == ".vma.gz" {
-            head.clear();
-            MultiGzDecoder::new(self.location.reader()?)
-                .take(CONFIG_SEARCH_BYTES)
-                .read_to_end(&mut head)
-                .map_err(|_| not_an_archive())?;
+            let unpacked = MultiGzDecoder::new(self.location.reader()?);
+            head =
+                copy::read_at_most(unpacked, CONFIG_SEARCH_BYTES).map_err(|_| not_an_archive())?;
         }
         if gateway::archive_extension(&head) != Some(".vma") {
             return Err(not_an_archive());
@@ -144,13 +137,9 @@ impl GatewayArchive {
     }
 
     /// Returns the SHA-256. An archive that is truncated is refused, unless LZO hides that.
-    pub(crate) fn hash_and_test(
-        &self,
-        progress: Progress,
-        interrupt: &Interrupt,
-    ) -> Result<String> {
+    pub(crate) fn hash_and_test(&self, interrupt: &Interrupt) -> Result<String> {
         let (extension, _) = self.identify()?;
-        let mut phase = progress.start_phase("gateway", self.location.bytes);
+        let mut phase = Progress::new().start_phase("gateway", self.location.bytes);
         let (sha256, _) = copy::hash_reader(&mut self.location.reader()?, interrupt, &mut phase)?;
         match extension {
             ".vma" => self.require_whole(self.location.reader()?, interrupt)?,

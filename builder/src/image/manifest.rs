@@ -6,6 +6,7 @@ use cias_site::region;
 use cias_site::schema::releases::version_numbers;
 use serde::{Deserialize, Serialize};
 
+use crate::formats::iso9660::IsoImage;
 use crate::image::plan::{AddedFile, BuildPlan, ByteRange, MovedFile};
 use crate::io::copy::hash_bytes;
 
@@ -130,6 +131,11 @@ impl Manifest {
                 "{MANIFEST_PATH} is of another version of cias-builder; use that one"
             ))),
         }
+    }
+
+    /// The manifest on a built `image`, without that comparison.
+    pub(crate) fn read(image: &IsoImage) -> Result<Self> {
+        Self::from_bytes(&image.read(image.require(MANIFEST_PATH)?, MAX_MANIFEST_BYTES)?)
     }
 
     /// Releases before 0.6.0 also built from a stock ISO whose checksum nobody had confirmed.

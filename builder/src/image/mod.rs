@@ -3,7 +3,6 @@
 pub(crate) mod crc_table;
 pub(crate) mod gateway_archive;
 pub mod manifest;
-pub(crate) mod media;
 pub(crate) mod plan;
 pub mod site_files;
 pub(crate) mod stock_view;

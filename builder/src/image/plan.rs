@@ -1,13 +1,14 @@
 //! The plan of a build: which files it adds and moves. Also finds the stock ISO's boot files.
 
 use std::borrow::Cow;
-use std::io::Read;
+use std::fs::File;
+use std::io::{Read, Seek, SeekFrom, Take};
+use std::path::PathBuf;
 
 use anyhow::{Context, Result};
 use cias_host::outcome::ErrorClass;
 
-use crate::formats::iso9660::{BLOCK_BYTES, EntryKind, IsoImage, MAX_PADDING_BYTES};
-use crate::io::file_range::FileRange;
+use crate::formats::iso9660::{BLOCK_BYTES, IsoImage, MAX_PADDING_BYTES};
 
 /// Appended to the name of a stock file that is moved aside.
 pub(crate) const STOCK_SUFFIX: &str = ".vendor";
@@ -43,14 +44,18 @@ pub struct AddedFile {
 }
 
 impl AddedFile {
-    /// The package with this `file_name`, in the directory of the stock installer.
-    pub(crate) fn package(file_name: &str, bytes: Vec<u8>) -> Self {
+    pub(crate) fn new(path: &str, mode: u32, bytes: impl Into<Cow<'static, [u8]>>) -> Self {
         Self {
-            path: format!("{PACKAGES_DIR}/{file_name}"),
-            mode: 0o644,
+            path: path.to_owned(),
+            mode,
             bytes: bytes.into(),
             ..Self::default()
         }
+    }
+
+    /// The package with this `file_name`, in the directory of the stock installer.
+    pub(crate) fn package(file_name: &str, bytes: Vec<u8>) -> Self {
+        Self::new(&format!("{PACKAGES_DIR}/{file_name}"), 0o644, bytes)
     }
 
     /// The last part of the path.
@@ -69,6 +74,23 @@ impl AddedFile {
             Some(range) => Box::new(range.reader()?),
             None => Box::new(&*self.bytes),
         })
+    }
+}
+
+/// A whole file, or a part of one, that stays on the disk because it is too large to keep in memory.
+#[derive(Clone, Debug)]
+pub struct FileRange {
+    pub(crate) path: PathBuf,
+    pub(crate) offset: u64,
+    pub(crate) bytes: u64,
+}
+
+impl FileRange {
+    pub(crate) fn reader(&self) -> Result<Take<File>> {
+        let mut file =
+            File::open(&self.path).with_context(|| format!("opening {}", self.path.display()))?;
+        file.seek(SeekFrom::Start(self.offset))?;
+        Ok(file.take(self.bytes))
     }
 }
 
@@ -172,13 +194,7 @@ pub(crate) fn read_menu(image: &IsoImage, path: &str) -> Result<String> {
 
 impl BuildPlan {
     pub fn add(&mut self, path: &str, mode: u32, bytes: Vec<u8>) {
-        self.added.push(AddedFile {
-            path: path.to_owned(),
-            mode,
-            bytes: bytes.into(),
-            depends_on_site: false,
-            ..AddedFile::default()
-        });
+        self.added.push(AddedFile::new(path, mode, bytes));
     }
 
     /// Replaces placeholders with `files` of the same paths.
@@ -246,7 +262,7 @@ impl BuildPlan {
 /// The ranges of the source image that a build overwrites: its head, and whatever is after the end
 /// of the volume (padding, a backup GPT). File data in either would be lost, so it is refused.
 pub(crate) fn overwritten_ranges(image: &IsoImage) -> Result<Vec<ByteRange>> {
-    let end = u64::from(image.volume().blocks) * BLOCK_BYTES;
+    let end = image.volume().bytes();
     let tail = ByteRange {
         offset: end,
         bytes: image.size().saturating_sub(end),
@@ -259,10 +275,7 @@ pub(crate) fn overwritten_ranges(image: &IsoImage) -> Result<Vec<ByteRange>> {
         )));
     }
 
-    for entry in image
-        .entries()
-        .filter(|entry| entry.kind == EntryKind::File)
-    {
+    for entry in image.files() {
         for extent in &entry.extents {
             let start = extent.offset();
             if start < REWRITTEN_HEAD_BYTES || start + extent.bytes > end {
@@ -279,9 +292,7 @@ pub(crate) fn overwritten_ranges(image: &IsoImage) -> Result<Vec<ByteRange>> {
         offset: 0,
         bytes: REWRITTEN_HEAD_BYTES,
     };
-    Ok(if tail.bytes == 0 {
-        vec![head]
-    } else {
-        vec![head, tail]
-    })
+    let mut ranges = vec![head, tail];
+    ranges.retain(|range| range.bytes > 0);
+    Ok(ranges)
 }

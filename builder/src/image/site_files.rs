@@ -51,33 +51,24 @@ impl BootScreen {
     /// The boot screen of a built image. `None` if the version that built it had no fixed-length
     /// site files.
     pub fn of_built_iso(image: &IsoImage, manifest: &Manifest) -> Result<Option<Self>> {
-        if manifest
-            .files
-            .iter()
-            .any(|file| file.path == SITE_NAME_PATH)
-        {
+        let paths = || manifest.files.iter().map(|file| file.path.as_str());
+        if paths().any(|path| path == SITE_NAME_PATH) {
             return Ok(Some(Self::GrubEntry));
         }
 
-        let has_build_file = manifest.files.iter().any(|file| file.path == BUILD_ID_PATH);
-        let notice = manifest
-            .files
-            .iter()
-            .find_map(|file| file.path.strip_suffix(isolinux::NOTICE_FILE));
-        let Some(directory) = notice else {
+        let has_build_file = paths().any(|path| path == BUILD_ID_PATH);
+        let Some(directory) = paths().find_map(|path| path.strip_suffix(isolinux::NOTICE_FILE))
+        else {
             return Ok(None);
         };
         if !has_build_file {
             return Ok(None);
         }
 
-        let menu = plan::read_menu(
-            image,
-            &format!("{directory}{}{STOCK_SUFFIX}", plan::MENU_FILE),
-        )?;
+        let stock_menu = format!("{directory}{}{STOCK_SUFFIX}", plan::MENU_FILE);
         Ok(Some(Self::IsolinuxNotice {
             path: format!("{directory}{}", isolinux::NOTICE_FILE),
-            menu,
+            menu: plan::read_menu(image, &stock_menu)?,
         }))
     }
 
@@ -123,11 +114,8 @@ impl BootScreen {
             (screen_path, 0o644, screen.into_bytes()),
         ]
         .map(|(path, mode, bytes)| AddedFile {
-            path: path.to_owned(),
-            mode,
-            bytes: bytes.into(),
             depends_on_site: true,
-            ..AddedFile::default()
+            ..AddedFile::new(path, mode, bytes)
         })
     }
 }

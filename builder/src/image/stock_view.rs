@@ -2,7 +2,7 @@
 //!
 //! A build overwrites only the head and the tail of the stock ISO, and saves their bytes in a file.
 
-use std::io::{Error, Read};
+use std::io::Error;
 use std::sync::Arc;
 
 use anyhow::{Context, Result, ensure};
@@ -94,35 +94,12 @@ impl ByteSource for StockView {
     }
 }
 
-/// Reads a source from its first byte to its last.
-pub(crate) struct SourceReader<'a> {
-    source: &'a dyn ByteSource,
-    position: u64,
-}
-
-impl<'a> SourceReader<'a> {
-    pub(crate) fn new(source: &'a dyn ByteSource) -> Self {
-        Self {
-            source,
-            position: 0,
-        }
-    }
-}
-
-impl Read for SourceReader<'_> {
-    fn read(&mut self, buffer: &mut [u8]) -> std::io::Result<usize> {
-        let left = usize::try_from(self.source.size() - self.position).map_err(Error::other)?;
-        let count = buffer.len().min(left);
-        self.source
-            .read_exact_at(&mut buffer[..count], self.position)?;
-        self.position += count as u64;
-        Ok(count)
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use std::io::Read;
+
     use super::*;
+    use crate::formats::iso9660::StoredBytes;
 
     fn stock_view(
         made: Vec<u8>,
@@ -146,7 +123,7 @@ mod tests {
         let vendor = stock_view(made, 8, &[(0, 2), (6, 2)], b"abgh").unwrap();
         for step in 1..9 {
             let mut seen: Vec<u8> = Vec::new();
-            let mut stream = SourceReader::new(&vendor);
+            let mut stream = StoredBytes::all_of(&vendor);
             let mut buffer = vec![0; step];
             while let Ok(count @ 1..) = stream.read(&mut buffer) {
                 seen.extend(&buffer[..count]);

@@ -213,6 +213,13 @@ fn hash_in_thread(
     })
 }
 
+/// The first `limit` bytes of `input`, or all if it has fewer.
+pub(crate) fn read_at_most(input: impl Read, limit: u64) -> std::io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    input.take(limit).read_to_end(&mut bytes)?;
+    Ok(bytes)
+}
+
 /// One read, repeated if a signal interrupts it.
 fn read_retrying(input: &mut impl Read, buffer: &mut [u8]) -> std::io::Result<usize> {
     loop {

@@ -2,7 +2,6 @@
 
 pub mod cache;
 pub mod copy;
-pub mod file_range;
 pub(crate) mod hasher;
 pub mod host_tools;
 pub mod output;

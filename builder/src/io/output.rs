@@ -36,3 +36,12 @@ pub(crate) fn note(message: &str) {
     let label = Palette::stderr().warning("note:");
     logging::write_stderr(log::Level::Warn, &format!("{label} {message}\n"));
 }
+
+/// The `items` with commas between them, or `if_empty` if there are none.
+pub(crate) fn list_or(items: &[&str], if_empty: &str) -> String {
+    if items.is_empty() {
+        if_empty.to_owned()
+    } else {
+        items.join(", ")
+    }
+}

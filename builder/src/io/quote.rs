@@ -1,5 +1,4 @@
-//! Quotes for the shell, for commands that messages suggest: `path` for a file, `word` for the
-//! rest.
+//! Paths and words for messages. `path` and `argument` quote for the shell, in a suggested command.
 
 use std::path::Path;
 
@@ -11,4 +10,9 @@ pub(crate) fn own_command() -> String {
         Some(name) => path(Path::new(&name)),
         None => "cias-builder".to_owned(),
     }
+}
+
+/// The path as a message shows it, with its invisible characters escaped.
+pub(crate) fn shown(path: &Path) -> String {
+    cias_host::text::escape_invisible(&path.display().to_string())
 }

@@ -47,7 +47,7 @@ pub(crate) fn temp_dir() -> PathBuf {
 }
 
 /// Sends all of `image`. A signal ends this at once, even while the reader is blocked.
-pub(crate) fn send(image: &File, progress: Progress, interrupt: &Interrupt) -> Result<()> {
+pub(crate) fn send(image: &File, interrupt: &Interrupt) -> Result<()> {
     let sending = "sending the image to standard output";
     let out = std::io::stdout()
         .as_fd()
@@ -67,7 +67,7 @@ pub(crate) fn send(image: &File, progress: Progress, interrupt: &Interrupt) -> R
 
     // This thread is never joined. After an interruption it ends with the program.
     thread::spawn(move || {
-        let mut phase = progress.start_phase("send", size);
+        let mut phase = Progress::new().start_phase("send", size);
         let sent = copy_to_stdout(&image, size, &mut File::from(out), |count| phase.add(count));
         phase.finish();
         let _ = result_sender.send(sent);

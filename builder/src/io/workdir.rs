@@ -13,7 +13,6 @@ use rustix::fs::{CWD, RenameFlags};
 use rustix::io::Errno;
 use tempfile::TempDir;
 
-use crate::io::progress::Progress;
 use crate::io::{quote, stdout_image};
 
 /// Messages that mean a full disk. Sources: glibc, errno(3); xorriso, before it begins to write.
@@ -75,7 +74,7 @@ pub(crate) fn refuse_special_file(out: &Path) -> Result<()> {
 
     Err(ErrorClass::Refused.error(format!(
         "{} is no plain file but {description}, and is never replaced; choose another name",
-        cias_site::escape_invisible(&out.display().to_string())
+        quote::shown(out)
     )))
 }
 
@@ -90,9 +89,19 @@ pub(crate) fn require_parent_directory(option: &str, out: &Path) -> Result<()> {
 
     Err(ErrorClass::BadInput.error(format!(
         "{option}: there is no directory {}: make it with `mkdir -p {}`, or name another",
-        cias_site::escape_invisible(&directory.display().to_string()),
+        quote::shown(directory),
         quote::path(directory)
     )))
+}
+
+/// Creates a file that only this user can read. It must not exist.
+pub(crate) fn create_private_file(path: &Path) -> std::io::Result<File> {
+    OpenOptions::new()
+        .read(true)
+        .write(true)
+        .create_new(true)
+        .mode(0o600)
+        .open(path)
 }
 
 fn exists_error(out: &Path) -> anyhow::Error {
@@ -162,13 +171,7 @@ impl WorkDir {
 
         let image = directory.path().join("image.iso");
         let stage = directory.path().join("stage");
-        let file = OpenOptions::new()
-            .read(true)
-            .write(true)
-            .create_new(true)
-            .mode(0o600)
-            .open(&image)
-            .with_context(making)?;
+        let file = create_private_file(&image).with_context(making)?;
         files::create_dir(&stage, 0o700)?;
         Ok(Self {
             temp_dir: directory,
@@ -181,15 +184,9 @@ impl WorkDir {
 
     /// Syncs the image and moves it to `out`, or sends it to standard output. Without `force` an
     /// existing `out` is an error, even one that was created during the build.
-    pub(crate) fn publish(
-        &self,
-        out: &Path,
-        force: bool,
-        progress: Progress,
-        interrupt: &Interrupt,
-    ) -> Result<()> {
+    pub(crate) fn publish(&self, out: &Path, force: bool, interrupt: &Interrupt) -> Result<()> {
         if stdout_image::is_stdout(out) {
-            return stdout_image::send(&self.image_file, progress, interrupt);
+            return stdout_image::send(&self.image_file, interrupt);
         }
         self.image_file
             .sync_all()

@@ -59,11 +59,8 @@ pub(crate) fn choose_packages(
         make_readable_for_dpkg(given, rules, knows_all_triggers, interrupt)?;
     for deb in ours {
         let contents = read_trusted_contents(rules, deb.name(), || deb.reader())?;
-        candidates.push(PackageCandidate::added(
-            PackageOrigin::Builder,
-            deb,
-            contents,
-        ));
+        let candidate = PackageCandidate::added(PackageOrigin::Builder, deb, contents);
+        candidates.push(candidate);
     }
 
     for package in stock {

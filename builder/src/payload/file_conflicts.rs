@@ -15,6 +15,7 @@ use crate::formats::deb::control::ControlParagraph;
 use crate::formats::deb::read::{DebContents, read_contents, read_listed_contents};
 use crate::formats::iso9660::IsoImage;
 use crate::image::plan::PACKAGES_DIR;
+use crate::io::copy::read_at_most;
 
 /// The largest package that is read into memory, in bytes.
 const MAX_TRUSTED_DEB_BYTES: u64 = 1 << 30;
@@ -31,34 +32,38 @@ pub(crate) fn check_file_conflicts(
 ) -> Result<()> {
     let rules = PackageRules::of(image);
 
-    let mut packages: Vec<(&str, DebContents, bool)> = Vec::new();
+    let mut packages = Vec::new();
     let mut wanted = BTreeSet::new();
     for candidate in added {
         if let Some((_, contents)) = &candidate.content {
             let contents = with_real_paths(rules, contents.clone());
             wanted.extend(contents.files.iter().map(|file| file.path.clone()));
-            packages.push((&candidate.package.file, contents, true));
+            packages.push(DebWithFiles {
+                file: &candidate.package.file,
+                contents,
+                is_added: true,
+            });
         }
     }
 
     for candidate in stock {
         interrupt.check()?;
         let file = &candidate.package.file;
-        let mut contents = with_real_paths(rules, read_stock_contents(image, rules, file)?);
+        let path = format!("{PACKAGES_DIR}/{file}");
+        let entry = image.require(&path)?;
+        let contents = read_trusted_contents(rules, &path, || image.reader(entry))?;
+        let mut contents = with_real_paths(rules, contents);
         contents.files.retain(|file| wanted.contains(&file.path));
         contents.files.shrink_to_fit();
-        packages.push((file, contents, false));
+        packages.push(DebWithFiles {
+            file,
+            contents,
+            is_added: false,
+        });
     }
 
     let owners = base_file_owners(image, rules, &wanted)?;
-    let packages = packages
-        .iter()
-        .map(|(file, contents, is_added)| DebWithFiles {
-            file,
-            contents,
-            is_added: *is_added,
-        });
-    closure::check_files(base, &owners, packages.collect())
+    closure::check_files(base, &owners, packages)
 }
 
 /// The files of a package of ours, of Debian's or of Proxmox's, which `open` reads from its start.
@@ -74,18 +79,9 @@ pub(crate) fn read_trusted_contents<R: Read>(
         return Ok(contents);
     }
 
-    let mut deb = Vec::new();
-    open()?
-        .take(MAX_TRUSTED_DEB_BYTES)
-        .read_to_end(&mut deb)
-        .with_context(|| format!("reading {name}"))?;
+    let deb =
+        read_at_most(open()?, MAX_TRUSTED_DEB_BYTES).with_context(|| format!("reading {name}"))?;
     read_contents(name, &deb)
-}
-
-fn read_stock_contents(image: &IsoImage, rules: &PackageRules, file: &str) -> Result<DebContents> {
-    let path = format!("{PACKAGES_DIR}/{file}");
-    let entry = image.require(&path)?;
-    read_trusted_contents(rules, &path, || image.reader(entry))
 }
 
 /// The base system's owners of the `wanted` real paths, under whichever name dpkg knows them.

@@ -6,12 +6,14 @@ use std::path::{Path, PathBuf};
 use anyhow::Result;
 use cias_host::files;
 use cias_host::outcome::ErrorClass;
+use cias_site::document;
 use cias_site::reader::TableReader;
-use cias_site::{document, escape_invisible};
+use cias_site::values::accept_if;
 use serde::Serialize;
 use toml_edit::{ArrayOfTables, DocumentMut, Item, Table, value};
 
 use super::request::parse_uri;
+use crate::io::quote;
 
 /// The command that writes the file.
 pub(crate) const RESOLVE_COMMAND: &str = "cias-builder packages resolve";
@@ -93,7 +95,7 @@ impl PackageLock {
         let remedy = format!("a lock as `{RESOLVE_COMMAND}` makes it");
         document::validate_file(path, &remedy, read_lock)?.map_err(|findings| {
             let lines: Vec<String> = findings.iter().map(ToString::to_string).collect();
-            let shown = escape_invisible(&path.display().to_string());
+            let shown = quote::shown(path);
             ErrorClass::BadInput.error(format!(
                 "{shown} was changed, make it again with `{RESOLVE_COMMAND}`:\n{}",
                 lines.join("\n")
@@ -156,22 +158,16 @@ fn read_package(section: &TableReader<'_, '_>) -> LockedPackage {
 
 fn parse_sha256(text: &str) -> Result<String, String> {
     let is_valid = text.len() == 64 && text.chars().all(|c| matches!(c, '0'..='9' | 'a'..='f'));
-    if is_valid {
-        Ok(text.to_owned())
-    } else {
-        Err("64 hexadecimal digits".into())
-    }
+    accept_if(is_valid, text, "64 hexadecimal digits")
 }
 
 fn parse_file_name(text: &str) -> Result<String, String> {
     let is_deb = Path::new(text)
         .extension()
         .is_some_and(|extension| extension == "deb");
-    if is_deb && is_shell_safe(text) && !text.starts_with('.') {
-        Ok(text.to_owned())
-    } else {
-        Err("a file name that ends in .deb, of letters, digits and . _ + ~ -".into())
-    }
+    let is_valid = is_deb && is_shell_safe(text) && !text.starts_with('.');
+    let wanted = "a file name that ends in .deb, of letters, digits and . _ + ~ -";
+    accept_if(is_valid, text, wanted)
 }
 
 #[cfg(test)]

@@ -10,6 +10,7 @@ use flate2::Compression;
 use super::rules::PackageRules;
 use crate::formats::deb::{DebPackage, FileContent, gzip_encoder};
 use crate::formats::iso9660::IsoImage;
+use crate::image::plan::AddedFile;
 
 pub(crate) const PACKAGE_NAME: &str = "cias-firstboot";
 
@@ -111,14 +112,14 @@ pub fn assemble(binary: Vec<u8>, version: &str, epoch: u64) -> Result<DebPackage
     assemble_with(InitFlavour::SysVinit, binary, version, epoch)
 }
 
-/// The package for the nodes that are installed from `image`.
-pub(crate) fn assemble_for(
-    image: &IsoImage,
-    binary: Vec<u8>,
-    version: &str,
-    epoch: u64,
-) -> Result<DebPackage> {
-    assemble_with(PackageRules::of(image).init, binary, version, epoch)
+/// The package of this release for the nodes that are installed from `image`, as a file on it.
+pub(crate) fn file_for(image: &IsoImage, binary: Vec<u8>, epoch: u64) -> Result<AddedFile> {
+    let flavour = PackageRules::of(image).init;
+    let package = assemble_with(flavour, binary, env!("CARGO_PKG_VERSION"), epoch)?;
+    Ok(AddedFile::package(
+        &package.file_name(),
+        package.to_bytes()?,
+    ))
 }
 
 /// The package for nodes with the init system `flavour`.

@@ -5,12 +5,13 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Result;
 use cias_site::reader::TableReader;
-use cias_site::values::one_of;
+use cias_site::values::{accept_if, one_of};
 use cias_site::{Disclosure, document};
 use serde::Serialize;
 
 use super::profile::{self, ProfilePackage};
 use crate::io::copy::hash_bytes;
+use crate::io::quote;
 
 #[derive(Clone, Debug, Serialize)]
 pub struct PackageRequest {
@@ -50,15 +51,9 @@ type Validated = Result<String, String>;
 pub fn load(path: &Path, command: &str) -> Result<PackageRequest> {
     let directory = path.parent().unwrap_or(Path::new(""));
     let remedy = "a package list as `cias-builder packages init` makes it";
-    document::validate_file(path, remedy, |root| read_request(root, directory))?.map_err(
-        |findings| {
-            document::findings_error(
-                path,
-                &format!("{command} {}", crate::io::quote::path(path)),
-                &findings,
-            )
-        },
-    )
+    let command = format!("{command} {}", quote::path(path));
+    document::validate_file(path, remedy, |root| read_request(root, directory))?
+        .map_err(|findings| document::findings_error(path, &command, &findings))
 }
 
 fn read_request(root: &TableReader<'_, '_>, directory: &Path) -> PackageRequest {
@@ -227,11 +222,11 @@ pub(crate) fn parse_uri(text: &str) -> Validated {
     let has_plain_characters = text
         .chars()
         .all(|c| c.is_ascii_graphic() && !"\"'\\?#[]{}<>|^`".contains(c));
-    if is_valid && has_plain_characters {
-        Ok(text.trim_end_matches('/').to_owned())
-    } else {
-        Err(wanted.into())
-    }
+    accept_if(
+        is_valid && has_plain_characters,
+        text.trim_end_matches('/'),
+        wanted,
+    )
 }
 
 /// Whether `text` begins with a letter or digit, has only those and `punctuation`, and has no `..`.
@@ -244,19 +239,16 @@ fn is_identifier(text: &str, punctuation: &str) -> bool {
 }
 
 fn parse_suite(text: &str) -> Validated {
-    if text == "/" || text == "./" || is_identifier(text, "-._/") {
-        Ok(text.to_owned())
-    } else {
-        Err("a suite such as wheezy or wheezy/updates".into())
-    }
+    let is_valid = text == "/" || text == "./" || is_identifier(text, "-._/");
+    accept_if(is_valid, text, "a suite such as wheezy or wheezy/updates")
 }
 
 fn parse_component(text: &str) -> Validated {
-    if is_identifier(text, "-._/") {
-        Ok(text.to_owned())
-    } else {
-        Err("a component such as main".into())
-    }
+    accept_if(
+        is_identifier(text, "-._/"),
+        text,
+        "a component such as main",
+    )
 }
 
 /// `name`, `name=version` or `name>=version`; the characters are those of Debian's policy.
@@ -270,11 +262,8 @@ fn parse_package(text: &str) -> Validated {
             .chars()
             .all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || "+-.".contains(c))
         && version.is_none_or(|version| is_identifier(version, "+-.~:"));
-    if is_valid {
-        Ok(text.to_owned())
-    } else {
-        Err("the name of a package, such as keepalived or keepalived=1:1.2.2-3".into())
-    }
+    let wanted = "the name of a package, such as keepalived or keepalived=1:1.2.2-3";
+    accept_if(is_valid, text, wanted)
 }
 
 /// Validates a file with public keys, which must be in a format that [`key_extension`] knows.

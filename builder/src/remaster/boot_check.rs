@@ -11,12 +11,13 @@ use cias_host::render::render;
 use cias_host::runner::Runner;
 use cias_machine::install::preinstall::marker;
 use serde::Serialize;
+use serde_json::json;
 
 use crate::formats::grub_menu::quoted;
 use crate::formats::iso9660::IsoImage;
 use crate::formats::isolinux;
-use crate::formats::isolinux::{BootLabel, DIRECT_LABEL, REINSTALL_ARG, UNATTENDED_ARG};
-use crate::image::plan::BootFiles;
+use crate::formats::isolinux::{DIRECT_LABEL, REINSTALL_ARG, UNATTENDED_ARG};
+use crate::image::plan::{BootFiles, BuildPlan, read_menu};
 use crate::image::site_files;
 use crate::io::host_tools::Grub;
 
@@ -24,6 +25,8 @@ use crate::io::host_tools::Grub;
 const KERNEL_HEADER_FILE: &str = "lnxboot.img";
 /// Where GRUB finds its configuration in the archive that it carries.
 const GRUB_CONFIG_PATH: &str = "boot/grub/grub.cfg";
+/// The directory of that file, as GRUB calls it.
+pub(crate) const MEMDISK_PREFIX: &str = "(memdisk)/boot/grub";
 /// The GRUB modules that the configuration needs.
 pub(crate) const GRUB_MODULES: [&str; 20] = [
     "memdisk",
@@ -52,7 +55,7 @@ const MENU_TIMEOUT_SECONDS: u32 = 10;
 
 /// The path of a file that only this image has, whatever its site. The boot check finds the install
 /// media by it.
-pub(crate) fn media_marker_path(image_id: &str) -> String {
+fn media_marker_path(image_id: &str) -> String {
     format!("/cias/medium-{image_id}")
 }
 
@@ -84,85 +87,67 @@ pub(crate) fn parse_serial_console(stock_menu: &str) -> Option<SerialConsole> {
 }
 
 /// What a boot check is made from.
-pub(crate) struct BootCheckParams<'a> {
+pub(crate) struct BootCheckJob<'a> {
+    pub(crate) runner: &'a dyn Runner,
+    pub(crate) stock: &'a IsoImage,
+    pub(crate) boot: &'a BootFiles,
     /// Identifies the image regardless of its site.
     pub(crate) image_id: &'a str,
-    /// Text of the stock boot menu.
-    pub(crate) menu: &'a str,
-    /// Kernel arguments besides the stock ones.
-    pub(crate) kernel_args: &'a [String],
+    /// An empty directory that only this user can read.
+    pub(crate) scratch: &'a Path,
 }
 
-/// GRUB's configuration. `path` maps a file name in the menu to its path on the ISO.
+/// GRUB's configuration. `path` maps a file name in the stock menu to its path on the ISO.
 fn render_config(
-    params: &BootCheckParams,
-    normal: &BootLabel,
+    image_id: &str,
+    stock_menu: &str,
+    kernel_args: &[String],
     path: impl Fn(&str) -> String,
 ) -> Result<String> {
-    #[derive(Serialize)]
-    struct Values {
-        serial: Option<SerialConsole>,
-        marker: &'static str,
-        medium: String,
-        build: &'static str,
-        kernel: String,
-        initrds: Vec<String>,
-        words: String,
-        reinstall: &'static str,
-        direct: &'static str,
-        timeout: u32,
-    }
-
-    let stock_args = normal
-        .append
-        .iter()
-        .flat_map(|text| text.split_whitespace());
-    let args = stock_args
-        .filter(|arg| !arg.starts_with("initrd="))
-        .chain(params.kernel_args.iter().map(String::as_str))
+    let menu = isolinux::parse(stock_menu);
+    let normal = menu.normal_label()?;
+    let initrds = normal.initrds().into_iter().map(|name| quoted(&path(name)));
+    let args = normal
+        .args_without_initrds()
+        .chain(kernel_args.iter().map(String::as_str))
         .chain([UNATTENDED_ARG]);
-    let values = Values {
-        serial: parse_serial_console(params.menu),
-        marker: marker::MARKER_PREFIX,
-        medium: media_marker_path(params.image_id),
-        build: site_files::BUILD_ID_PATH,
-        kernel: quoted(&path(normal.kernel.as_deref().unwrap_or_default())),
-        initrds: normal
-            .initrds()
-            .into_iter()
-            .map(|name| quoted(&path(name)))
-            .collect(),
-        words: args.map(quoted).collect::<Vec<_>>().join(" "),
-        reinstall: REINSTALL_ARG,
-        direct: DIRECT_LABEL,
-        timeout: MENU_TIMEOUT_SECONDS,
-    };
-    render(
-        "guard.cfg",
-        include_str!("../../../overlay/templates/guard.cfg.j2"),
-        values,
-    )
+
+    let values = json!({
+        "serial": parse_serial_console(stock_menu),
+        "marker": marker::MARKER_PREFIX,
+        "medium": media_marker_path(image_id),
+        "build": site_files::BUILD_ID_PATH,
+        "kernel": quoted(&path(normal.kernel.as_deref().unwrap_or_default())),
+        "initrds": initrds.collect::<Vec<_>>(),
+        "words": args.map(quoted).collect::<Vec<_>>().join(" "),
+        "reinstall": REINSTALL_ARG,
+        "direct": DIRECT_LABEL,
+        "timeout": MENU_TIMEOUT_SECONDS,
+    });
+    let template = include_str!("../../../overlay/templates/guard.cfg.j2");
+    render("guard.cfg", template, values)
 }
 
-/// Makes the boot check for an image. `directory` is an empty directory that only this user can
-/// read.
-pub(crate) fn make_image(
-    runner: &dyn Runner,
-    source: &IsoImage,
-    boot: &BootFiles,
-    params: &BootCheckParams,
-    directory: &Path,
-) -> Result<Vec<u8>> {
-    let menu = isolinux::parse(params.menu);
+/// Adds the boot check to `plan`, with the file by which it finds the install media.
+pub(crate) fn add_to_plan(plan: &mut BuildPlan, job: &BootCheckJob) -> Result<()> {
+    let menu = read_menu(job.stock, &job.boot.menu)?;
     // Linux and GRUB need a file's exact name, whereas isolinux accepts others, too.
     let path = |name: &str| {
-        let path = boot.resolve(name);
-        source
+        let path = job.boot.resolve(name);
+        job.stock
             .resolve(&path)
             .map_or(path, |entry| entry.path.clone())
     };
-    let config = render_config(params, menu.normal_label()?, path)?;
+    let config = render_config(job.image_id, &menu, &plan.kernel_args, path)?;
+    let image = make_image(job.runner, &config, job.scratch)?;
 
+    plan.add(&media_marker_path(job.image_id), 0o644, Vec::new());
+    plan.add(&job.boot.resolve(isolinux::BOOT_CHECK_FILE), 0o644, image);
+    Ok(())
+}
+
+/// Makes the GRUB image with `config` built in. `directory` is for temporary files.
+fn make_image(runner: &dyn Runner, config: &str, directory: &Path) -> Result<Vec<u8>> {
     // grub-mkimage syncs what it writes, which on a disk would wait for the copy of the image.
     let scratch = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir_in(directory));
     let scratch =
@@ -170,20 +155,14 @@ pub(crate) fn make_image(
     let directory = scratch.path();
     let memdisk = directory.join("guard.tar");
     let core = directory.join("guard.img");
-    let archive = memdisk_with_config(&config).context("packing GRUB's configuration")?;
+    let archive = memdisk_with_config(config).context("packing GRUB's configuration")?;
     // Not `files::write`: its syncs would wait for the copy of the image, too.
     std::fs::write(&memdisk, archive).with_context(|| format!("writing {}", memdisk.display()))?;
 
-    let prefix = format!(
-        "(memdisk)/{}",
-        GRUB_CONFIG_PATH
-            .rsplit_once('/')
-            .map_or("", |(directory, _)| directory)
-    );
     let grub = Grub::locate()?;
     let call = grub
         .mkimage("i386-pc")
-        .args(["-p", &prefix, "-m"])
+        .args(["-p", MEMDISK_PREFIX, "-m"])
         .arg(memdisk.to_string_lossy())
         .arg("-o")
         .arg(core.to_string_lossy())
@@ -216,16 +195,8 @@ mod tests {
     const STOCK_MENU: &str = "serial 0 115200\ndefault linux\nlabel linux\nkernel linux26\nappend initrd=a.img,b.img rw x='$(y)'\n";
 
     fn example(vendor: &str) -> String {
-        let menu = isolinux::parse(vendor);
-        let params = BootCheckParams {
-            image_id: "00ff",
-            menu: vendor,
-            kernel_args: &["console=ttyS1".into()],
-        };
-        render_config(&params, menu.normal_label().unwrap(), |name| {
-            format!("/boot/{name}")
-        })
-        .unwrap()
+        let kernel_args = ["console=ttyS1".into()];
+        render_config("00ff", vendor, &kernel_args, |name| format!("/boot/{name}")).unwrap()
     }
 
     #[test]

@@ -133,12 +133,8 @@ fn with_additions(
     additions: IsoAdditions,
 ) -> Result<BuildPlan> {
     plan.kernel_args = additions.kernel_args;
-    plan.added.push(AddedFile {
-        path: "/cias/cias-firstboot".to_owned(),
-        mode: 0o755,
-        bytes: additions.node_program,
-        ..AddedFile::default()
-    });
+    let program = AddedFile::new("/cias/cias-firstboot", 0o755, additions.node_program);
+    plan.added.push(program);
     for name in additions.outdated_debs {
         plan.move_aside(image, &format!("{PACKAGES_DIR}/{name}"))?;
     }

@@ -4,8 +4,8 @@
 //! xorriso reads descriptors and directories, appends after the end of the volume, and rewrites the
 //! first 64 KiB. So only those parts have to be transferred to the copy afterwards.
 
-use std::fs::{File, OpenOptions};
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::fs::File;
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail, ensure};
@@ -13,6 +13,7 @@ use anyhow::{Context, Result, bail, ensure};
 use crate::formats::iso9660::{BLOCK_BYTES, EntryKind, IsoEntry, IsoImage};
 use crate::image::crc_table;
 use crate::image::plan::{AddedFile, REWRITTEN_HEAD_BYTES};
+use crate::io::workdir::create_private_file;
 
 const CHUNK_BYTES: u64 = 1 << 20;
 
@@ -27,20 +28,13 @@ pub(crate) struct SkeletonIso {
 impl SkeletonIso {
     pub(crate) fn create(image: &IsoImage, path: &Path) -> Result<Self> {
         let making = || format!("making {}", path.display());
-        let file = OpenOptions::new()
-            .read(true)
-            .write(true)
-            .create_new(true)
-            .mode(0o600)
-            .open(path);
-        let file = file.with_context(making)?;
+        let file = create_private_file(path).with_context(making)?;
         file.set_len(image.size()).with_context(making)?;
 
-        let end = u64::from(image.volume().blocks) * BLOCK_BYTES;
         let skeleton = Self {
             file,
             path: path.to_owned(),
-            volume_end: end,
+            volume_end: image.volume().bytes(),
         };
 
         let mut at = 0;
@@ -100,14 +94,7 @@ fn part_read_by_xorriso(image: &IsoImage, entry: &IsoEntry) -> Option<(u64, u64)
     }
     let extent = entry.extents.first()?;
 
-    let catalog = image.volume().boot.as_ref();
-    let is_boot_file = catalog.is_some_and(|catalog| {
-        catalog.block == extent.block
-            || catalog
-                .images
-                .iter()
-                .any(|image| image.block == extent.block)
-    });
+    let is_boot_file = image.is_boot_catalog(entry) || image.is_boot_image(entry);
     let bytes = match (is_boot_file, entry.zisofs) {
         (true, _) => extent.bytes,
         (false, Some(_)) => extent.bytes.min(BLOCK_BYTES),

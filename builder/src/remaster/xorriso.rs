@@ -5,10 +5,9 @@
 //! end, and the first 64 KiB are rewritten to point there. All dates, owners and modes are given,
 //! so that the same inputs give the same bytes.
 
-use std::fs::{FileTimes, OpenOptions};
+use std::fs::FileTimes;
 use std::io::{self, Read};
-use std::os::unix::fs::OpenOptionsExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Result, anyhow};
@@ -21,6 +20,7 @@ use crate::formats::iso9660::{IsoImage, VolumeInfo};
 use crate::formats::mbr::UsbBoot;
 use crate::image::plan::BuildPlan;
 use crate::io::host_tools;
+use crate::io::workdir::create_private_file;
 
 /// xorriso writes some tens of MiB.
 const XORRISO_TIMEOUT: Duration = Duration::from_mins(30);
@@ -106,26 +106,21 @@ pub(crate) fn stage_files(plan: &BuildPlan, dates: &VolumeDates, stage: &Path) -
         match &added.on_disk {
             Some(range) => write_staged_file(&path, range.reader()?, dates)?,
             None => write_staged_file(&path, &*added.bytes, dates)?,
-        };
+        }
     }
     Ok(())
 }
 
-/// Writes a file for xorriso and returns its path. Avoids `files::write`, because the file is
+/// Writes a file for xorriso. Avoids `files::write`, because the file is
 /// temporary and every sync would also wait for the copy of the image.
-fn write_staged_file(path: &Path, mut content: impl Read, dates: &VolumeDates) -> Result<PathBuf> {
+fn write_staged_file(path: &Path, mut content: impl Read, dates: &VolumeDates) -> Result<()> {
     let date = SystemTime::UNIX_EPOCH + Duration::from_secs(dates.epoch);
-    OpenOptions::new()
-        .write(true)
-        .create_new(true)
-        .mode(0o600)
-        .open(path)
+    create_private_file(path)
         .and_then(|mut file| {
             io::copy(&mut content, &mut file)?;
             file.set_times(FileTimes::new().set_accessed(date).set_modified(date))
         })
-        .with_context(|| format!("writing {}", path.display()))?;
-    Ok(path.to_owned())
+        .with_context(|| format!("writing {}", path.display()))
 }
 
 /// The arguments of xorriso. The commands for the files go to its standard input, which has no
@@ -237,28 +232,24 @@ pub(crate) fn apply_plan(
     image: &Path,
     stage: &Path,
 ) -> Result<()> {
-    let boot_code = match UsbBoot::of(source)?.code_to_add() {
-        Some(code) => Some(plain_text(&write_staged_file(
-            &stage.join(BOOT_CODE_FILE),
-            code,
-            dates,
-        )?)?),
-        None => None,
-    };
+    let mut boot_code = None;
+    if let Some(code) = UsbBoot::of(source)?.code_to_add() {
+        let path = stage.join(BOOT_CODE_FILE);
+        write_staged_file(&path, code, dates)?;
+        boot_code = Some(plain_text(&path)?);
+    }
 
+    let args = arguments(
+        source,
+        dates,
+        records,
+        &plain_text(image)?,
+        boot_code.as_deref(),
+    );
+    let script = command_script(plan, &plan.new_directories(source), &plain_text(stage)?);
     let call = Command::new("xorriso")
-        .args(arguments(
-            source,
-            dates,
-            records,
-            &plain_text(image)?,
-            boot_code.as_deref(),
-        ))
-        .stdin(command_script(
-            plan,
-            &plan.new_directories(source),
-            &plain_text(stage)?,
-        ))
+        .args(args)
+        .stdin(script)
         .env("SOURCE_DATE_EPOCH", dates.epoch.to_string())
         .env("TZ", "UTC")
         .timeout(XORRISO_TIMEOUT);

@@ -3,7 +3,6 @@
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
-use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use anyhow::Result;
@@ -12,6 +11,7 @@ use cias_host::outcome::ErrorClass;
 use cias_site::decode::decode;
 
 use crate::formats::checksum;
+use crate::io::copy::read_at_most;
 
 /// docs/dev/media.md names two independent sources for each.
 const KNOWN_ISOS: [(&str, &str); 3] = [
@@ -88,10 +88,7 @@ fn lists_beside(iso: &Path) -> BTreeSet<PathBuf> {
 }
 
 fn is_listed(list: &Path, sha256: &str) -> std::io::Result<bool> {
-    let mut bytes = Vec::new();
-    File::open(list)?
-        .take(MAX_LIST_BYTES)
-        .read_to_end(&mut bytes)?;
+    let bytes = read_at_most(File::open(list)?, MAX_LIST_BYTES)?;
 
     // Windows's editors and PowerShell write a byte order mark, or UTF-16.
     let text = decode(&bytes).text;

@@ -8,12 +8,12 @@ use cias_host::interrupt::Interrupt;
 use cias_host::outcome::ErrorClass;
 
 use crate::formats::deb::read;
-use crate::formats::iso9660::{ByteSource, FileSource, IsoImage};
+use crate::formats::iso9660::{ByteSource, FileSource, IsoImage, StoredBytes};
 use crate::image::gateway_archive::GatewayArchive;
 use crate::image::manifest;
 use crate::image::manifest::Manifest;
 use crate::image::plan::PACKAGES_DIR;
-use crate::image::stock_view::{SourceReader, StockView};
+use crate::image::stock_view::StockView;
 use crate::io::progress::ProgressPhase;
 use crate::io::{copy, quote};
 use crate::payload::local_debs::{LocalDeb, MAX_DEB_BYTES, is_package};
@@ -88,7 +88,7 @@ impl StockIso {
         phase: &mut ProgressPhase,
     ) -> Result<(String, ZeroRuns)> {
         let mut zeros = ZeroRuns::default();
-        let mut stream = SourceReader::new(self.file.as_ref());
+        let mut stream = StoredBytes::all_of(self.file.as_ref());
         let sha256 =
             copy::hash_and_scan(&mut stream, |bytes| zeros.update(bytes), interrupt, phase)?;
         Ok((sha256, zeros))
@@ -139,8 +139,7 @@ impl StockIso {
 }
 
 fn extract_stock_image(image: &IsoImage) -> Result<(IsoImage, Manifest)> {
-    let entry = image.require(manifest::MANIFEST_PATH)?;
-    let manifest = Manifest::from_bytes(&image.read(entry, manifest::MAX_MANIFEST_BYTES)?)?;
+    let manifest = Manifest::read(image)?;
     let stock_view = StockView::inside(image, &manifest)?;
     Ok((IsoImage::from_source(Box::new(stock_view))?, manifest))
 }

@@ -1,35 +1,30 @@
 //! Copies the stock ISO for a build, and hashes and checks its bytes on the way.
 
-use std::fs::File;
-use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::Result;
 use cias_host::interrupt::Interrupt;
 use cias_host::outcome::ErrorClass;
 
-use crate::formats::iso9660::FileSource;
+use super::BuildArgs;
+use super::inputs::BuildInputs;
+use crate::formats::iso9660::{FileSource, StoredBytes};
 use crate::image::crc_table;
 use crate::image::crc_table::CrcTable;
-use crate::image::plan::ByteRange;
-use crate::image::stock_view::{SourceReader, StockView};
+use crate::image::stock_view::StockView;
 use crate::io::copy;
 use crate::io::progress::{Progress, ProgressPhase};
+use crate::io::workdir::WorkDir;
 use crate::source::damage;
 use crate::source::damage::ZeroRuns;
-use crate::source::stock_iso::StockIso;
 
 /// The work of a build's copy thread.
 pub(crate) struct CopyJob<'a> {
-    pub(crate) stock_iso: &'a StockIso,
-    /// The path of the ISO, for messages.
-    pub(crate) iso: &'a Path,
-    /// The value of `--sha256`.
-    pub(crate) expected_sha256: Option<&'a str>,
-    pub(crate) target: &'a File,
-    /// Whether `target` already shares the ISO's blocks, so that nothing has to be written.
+    pub(crate) args: &'a BuildArgs,
+    pub(crate) inputs: &'a BuildInputs,
+    pub(crate) workdir: &'a WorkDir,
+    /// Whether the new image already shares the ISO's blocks, so that nothing has to be written.
     pub(crate) is_reflink: bool,
-    pub(crate) progress: Progress,
     pub(crate) interrupt: &'a Interrupt,
 }
 
@@ -43,24 +38,20 @@ impl CopyJob<'_> {
     /// The SHA-256 that [`Self::run`] returns without computing it.
     ///
     /// After a reflink, hashing is all that takes time. So the build goes on with the expected
-    /// hash, and the caller must check it in another thread with [`hash_stock_iso_in_copy`].
+    /// hash, and the caller must check it in another thread with [`Self::hash_stock_iso_in_copy`].
     pub(crate) fn assumed_sha256(&self) -> Option<&str> {
-        if self.is_reflink {
-            self.expected_sha256
-        } else {
-            None
-        }
+        self.args.sha256.as_deref().filter(|_| self.is_reflink)
     }
 
     /// Copies the ISO unless that was done by reflink. Refuses one that is damaged or has another
     /// SHA-256 than `--sha256`, or without that option, one that is not published.
     pub(crate) fn run(&self) -> Result<CopiedIso> {
-        let stock_iso = self.stock_iso;
+        let stock_iso = &self.inputs.stock_iso;
         let image = &stock_iso.image;
 
         let mut crcs = CrcTable::new(crc_table::data_ranges(image)?);
         let mut zero_runs = ZeroRuns::default();
-        let mut phase = self.progress.start_phase("copy", image.size());
+        let mut phase = Progress::new().start_phase("copy", image.size());
         let sha256 = self.read_all(&mut phase, |bytes| {
             crcs.update(bytes);
             zero_runs.update(bytes);
@@ -69,17 +60,8 @@ impl CopyJob<'_> {
 
         stock_iso.require_unchanged_length()?;
         damage::require_no_holes(image, &zero_runs, self.interrupt)?;
-        if let Some(expected) = self.expected_sha256 {
-            let prefix = if stock_iso.recorded_sha256.is_some() {
-                "the stock ISO inside "
-            } else {
-                ""
-            };
-            compare_sha256(
-                &format!("{prefix}{}", self.iso.display()),
-                expected,
-                &sha256,
-            )?;
+        if let Some(expected) = &self.args.sha256 {
+            self.require_sha256(expected, &sha256)?;
             stock_iso.require_recorded_sha256(&sha256)?;
         } else {
             let origin = stock_iso.require_published_sha256(&sha256)?;
@@ -90,50 +72,46 @@ impl CopyJob<'_> {
 
     /// Passes every byte of the stock ISO to `on_bytes`, and returns its SHA-256.
     fn read_all(&self, phase: &mut ProgressPhase, on_bytes: impl FnMut(&[u8])) -> Result<String> {
-        let mut target = self.target;
+        let mut target = &self.workdir.image_file;
         if let Some(assumed) = self.assumed_sha256() {
             copy::scan(&mut target, on_bytes, self.interrupt, phase)?;
             Ok(assumed.to_owned())
         } else if self.is_reflink {
             copy::hash_and_scan(&mut target, on_bytes, self.interrupt, phase)
         } else {
-            let source = self.stock_iso.image.source();
-            let mut stream = SourceReader::new(source.as_ref());
+            let source = self.inputs.stock_iso.image.source();
+            let mut stream = StoredBytes::all_of(source.as_ref());
             copy::copy_and_hash(&mut stream, target, on_bytes, self.interrupt, phase)
         }
     }
 
-    /// Refuses the ISO if the SHA-256 that the build assumed turns out to be wrong.
-    pub(crate) fn require_sha256(&self, assumed: &str, actual: &str) -> Result<()> {
-        compare_sha256(&self.iso.display().to_string(), assumed, actual)
-    }
-}
+    /// Refuses a stock ISO whose SHA-256 is not the `wanted` one.
+    pub(crate) fn require_sha256(&self, wanted: &str, found: &str) -> Result<()> {
+        if wanted.eq_ignore_ascii_case(found) {
+            return Ok(());
+        }
 
-fn compare_sha256(shown: &str, wanted: &str, found: &str) -> Result<()> {
-    if wanted.eq_ignore_ascii_case(found) {
-        return Ok(());
+        let prefix = if self.inputs.stock_iso.recorded_sha256.is_some() {
+            "the stock ISO inside "
+        } else {
+            ""
+        };
+        Err(ErrorClass::BadInput.error(format!(
+            "{prefix}{} has the SHA-256 {found}, wanted {wanted}; get the image again",
+            self.args.iso.display()
+        )))
     }
-    Err(ErrorClass::BadInput.error(format!(
-        "{shown} has the SHA-256 {found}, wanted {wanted}; get the image again"
-    )))
-}
 
-/// SHA-256 of the stock ISO of `size` bytes, read from `copy` while the build writes to that file.
-/// `overwritten_bytes` has the original content of the `overwritten` ranges.
-pub(crate) fn hash_stock_iso_in_copy(
-    copy: &Path,
-    size: u64,
-    overwritten: &[ByteRange],
-    overwritten_bytes: &[u8],
-    interrupt: &Interrupt,
-) -> Result<String> {
-    let copy = Arc::new(FileSource::open(copy)?);
-    let stock = StockView::new(copy, size, overwritten, overwritten_bytes)?;
-    let mut phase = ProgressPhase::silent();
-    copy::hash_and_scan(
-        &mut SourceReader::new(&stock),
-        |_| (),
-        interrupt,
-        &mut phase,
-    )
+    /// SHA-256 of the stock ISO, read from its copy while the build writes to that file.
+    pub(crate) fn hash_stock_iso_in_copy(&self) -> Result<String> {
+        let stock = StockView::new(
+            Arc::new(FileSource::open(&self.workdir.image_path)?),
+            self.inputs.stock_iso.image.size(),
+            &self.inputs.probed.overwritten,
+            &self.inputs.overwritten_bytes,
+        )?;
+        let mut stream = StoredBytes::all_of(&stock);
+        let mut phase = ProgressPhase::silent();
+        copy::hash_and_scan(&mut stream, |_| (), self.interrupt, &mut phase)
+    }
 }

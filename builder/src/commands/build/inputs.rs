@@ -13,7 +13,6 @@ use crate::image::gateway_archive;
 use crate::image::gateway_archive::GatewayArchive;
 use crate::image::manifest::ToolVersions;
 use crate::image::plan::{AddedFile, BootFiles, ByteRange};
-use crate::io::progress::Progress;
 use crate::io::{stdout_image, workdir};
 use crate::payload::ceph;
 use crate::payload::local_debs::LocalDeb;
@@ -60,7 +59,6 @@ pub(crate) struct ProbedIso {
 pub(crate) fn open_and_check(
     args: &BuildArgs,
     runner: &dyn Runner,
-    progress: Progress,
     interrupt: &Interrupt,
 ) -> Result<(BuildInputs, BuildPayload)> {
     if !stdout_image::is_stdout(&args.out) {
@@ -106,10 +104,9 @@ pub(crate) fn open_and_check(
         );
     }
 
-    let gateway_vm = match gateway_archive {
-        Some(archive) => Some(checked_gateway_file(archive, progress, interrupt)?),
-        None => None,
-    };
+    let gateway_vm = gateway_archive
+        .map(|archive| checked_gateway_file(archive, interrupt))
+        .transpose()?;
     let overwritten_bytes = read_ranges(image, &probed.overwritten)?;
 
     let inputs = BuildInputs {
@@ -121,14 +118,12 @@ pub(crate) fn open_and_check(
         overwritten_bytes,
         warnings,
     };
-    Ok((
-        inputs,
-        BuildPayload {
-            node_program,
-            local_debs,
-            gateway_vm,
-        },
-    ))
+    let payload = BuildPayload {
+        node_program,
+        local_debs,
+        gateway_vm,
+    };
+    Ok((inputs, payload))
 }
 
 /// Runs the probes, and refuses an ISO that fails one.
@@ -150,19 +145,13 @@ fn probe(image: &IsoImage) -> Result<ProbedIso> {
 }
 
 /// Checks the gateway VM's archive, and returns it as a file for the ISO.
-fn checked_gateway_file(
-    archive: GatewayArchive,
-    progress: Progress,
-    interrupt: &Interrupt,
-) -> Result<AddedFile> {
+fn checked_gateway_file(archive: GatewayArchive, interrupt: &Interrupt) -> Result<AddedFile> {
     let path = archive.path_on_iso()?;
-    let sha256 = archive.hash_and_test(progress, interrupt)?;
+    let sha256 = archive.hash_and_test(interrupt)?;
     Ok(AddedFile {
-        path,
-        mode: 0o600,
         sha256: sha256.into(),
         on_disk: Some(archive.location),
-        ..AddedFile::default()
+        ..AddedFile::new(&path, 0o600, Vec::new())
     })
 }
 

@@ -4,10 +4,11 @@
 //! files to the copy, verify the result, and rename it into place. Copying and hashing take
 //! longest, so they run in the background while the changes are planned and assembled.
 
-pub(crate) mod copy_source;
+mod copy_source;
 mod inputs;
 mod steps;
 
+use std::fmt;
 use std::fs::File;
 use std::os::fd::AsFd;
 use std::path::PathBuf;
@@ -22,11 +23,14 @@ use steps::BuildSteps;
 use super::packages;
 use super::site_urls::SiteUrls;
 use crate::formats::{checksum, kernel_args};
-use crate::image::media::MediaKind;
-use crate::io::progress::Progress;
 use crate::io::{output, runner, stdout_image, workdir};
 use crate::payload::shipped::{MirrorArgs, OmittedProgram};
 use crate::source::secrets::SecretsArgs;
+
+/// The capacity of an 80-minute CD.
+const CD_BYTES: u64 = 737_280_000;
+/// The capacity of a single-layer DVD.
+const DVD_BYTES: u64 = 4_700_372_992;
 
 /// Arguments of `build`.
 #[derive(Debug, Args)]
@@ -126,7 +130,7 @@ pub fn run(args: &BuildArgs) -> Result<()> {
         modes::make_private(&stdout).context("standard output")?;
     }
 
-    let report = build(args, Progress::new(), &Interrupt::install()?)?;
+    let report = build(args, &Interrupt::install()?)?;
 
     for warning in &report.warnings {
         output::note(warning);
@@ -148,10 +152,10 @@ pub fn run(args: &BuildArgs) -> Result<()> {
 }
 
 /// Builds the ISO. Only the finished ISO is left behind, and nothing after an error.
-fn build(args: &BuildArgs, progress: Progress, interrupt: &Interrupt) -> Result<BuildReport> {
+fn build(args: &BuildArgs, interrupt: &Interrupt) -> Result<BuildReport> {
     let runner = runner::interruptible(interrupt);
-    let (inputs, payload) = interrupt
-        .exit_on_signal_during(|| inputs::open_and_check(args, &runner, progress, interrupt))?;
+    let (inputs, payload) =
+        interrupt.exit_on_signal_during(|| inputs::open_and_check(args, &runner, interrupt))?;
 
     // After all checks, because the first build may fetch these packages, or compile them for
     // minutes.
@@ -174,11 +178,10 @@ fn build(args: &BuildArgs, progress: Progress, interrupt: &Interrupt) -> Result<
             inputs: &inputs,
             runner: &runner,
             workdir,
-            progress,
             interrupt,
         };
         let report = build.write_image(payload, shipped_debs)?;
-        workdir.publish(&args.out, args.force, progress, interrupt)?;
+        workdir.publish(&args.out, args.force, interrupt)?;
         Ok(report)
     })
 }
@@ -198,5 +201,54 @@ impl BuildReport {
         }
         parts.push(format!("build {}", self.build_id));
         format!("{}: {}", self.out, parts.join(", "))
+    }
+}
+
+/// A kind of install media.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+pub(crate) enum MediaKind {
+    #[serde(rename = "CD")]
+    Cd,
+    #[serde(rename = "DVD")]
+    Dvd,
+    #[serde(rename = "USB stick")]
+    UsbDrive,
+}
+
+impl MediaKind {
+    /// The smallest kind that holds an ISO of this length.
+    pub(crate) fn smallest_for(bytes: u64) -> Self {
+        if bytes <= CD_BYTES {
+            Self::Cd
+        } else if bytes <= DVD_BYTES {
+            Self::Dvd
+        } else {
+            Self::UsbDrive
+        }
+    }
+}
+
+impl fmt::Display for MediaKind {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str(match self {
+            Self::Cd => "CD",
+            Self::Dvd => "DVD",
+            Self::UsbDrive => "USB drive",
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn json_names_the_smallest_media_that_hold_the_iso() {
+        let kinds = [737_280_000, 737_280_001, 4_700_372_993].map(MediaKind::smallest_for);
+
+        assert_eq!(
+            serde_json::json!(kinds),
+            serde_json::json!(["CD", "DVD", "USB stick"])
+        );
     }
 }

@@ -7,14 +7,12 @@ use cias_host::interrupt::Interrupt;
 use cias_host::runner::Runner;
 use log::debug;
 
+use super::copy_source::{CopiedIso, CopyJob};
 use super::inputs::{BuildInputs, BuildPayload};
-use super::{BuildArgs, BuildReport};
-use crate::commands::build::copy_source;
-use crate::commands::build::copy_source::{CopiedIso, CopyJob};
+use super::{BuildArgs, BuildReport, MediaKind};
 use crate::commands::check::SitePlan;
 use crate::formats::iso9660::IsoImage;
 use crate::image::manifest::{Manifest, StockFileRecord};
-use crate::image::media::MediaKind;
 use crate::image::plan::{AddedFile, BuildPlan};
 use crate::image::site_files::BootScreen;
 use crate::image::{crc_table, manifest};
@@ -22,10 +20,10 @@ use crate::io::copy;
 use crate::io::progress::Progress;
 use crate::io::workdir::WorkDir;
 use crate::payload::{choose, node_package};
+use crate::remaster::boot_check::BootCheckJob;
 use crate::remaster::changes::IsoAdditions;
 use crate::remaster::skeleton::SkeletonIso;
 use crate::remaster::{skeleton, verify, xorriso};
-use crate::source::family::BootCheckJob;
 
 /// The files whose content is known only once the whole stock ISO has been read.
 const FILES_FILLED_IN_LAST: [&str; 2] = [crc_table::CRC_TABLE_PATH, manifest::MANIFEST_PATH];
@@ -38,7 +36,6 @@ pub(crate) struct BuildSteps<'a> {
     pub(crate) inputs: &'a BuildInputs,
     pub(crate) runner: &'a dyn Runner,
     pub(crate) workdir: &'a WorkDir,
-    pub(crate) progress: Progress,
     pub(crate) interrupt: &'a Interrupt,
 }
 
@@ -64,30 +61,18 @@ impl BuildSteps<'_> {
         // Stops the background threads if planning fails.
         let background = self.interrupt.nested();
         let job = CopyJob {
-            stock_iso: &self.inputs.stock_iso,
-            iso: &self.args.iso,
-            expected_sha256: self.args.sha256.as_deref(),
-            target: &self.workdir.image_file,
+            args: self.args,
+            inputs: self.inputs,
+            workdir: self.workdir,
             is_reflink: self.try_reflink()?,
-            progress: self.progress,
             interrupt: &background,
         };
-        let copy_path = &self.workdir.image_path;
-        let stock_size = self.stock_image().size();
-        let overwritten = &self.inputs.probed.overwritten;
-        let overwritten_bytes = &self.inputs.overwritten_bytes;
 
         thread::scope(|scope| {
             let copy_thread = scope.spawn(|| job.run());
             let hash_thread = job.assumed_sha256().map(|assumed| {
                 scope.spawn(|| {
-                    let actual = copy_source::hash_stock_iso_in_copy(
-                        copy_path,
-                        stock_size,
-                        overwritten,
-                        overwritten_bytes,
-                        &background,
-                    );
+                    let actual = job.hash_stock_iso_in_copy();
                     actual.map(|actual| job.require_sha256(assumed, &actual))
                 })
             });
@@ -131,18 +116,8 @@ impl BuildSteps<'_> {
         let stock = self.stock_image();
         let probed = &self.inputs.probed;
 
-        let node_package = node_package::assemble_for(
-            stock,
-            payload.node_program.to_vec(),
-            env!("CARGO_PKG_VERSION"),
-            probed.dates.epoch,
-        )?;
-        own_debs.push(AddedFile::package(
-            &node_package.file_name(),
-            node_package.to_bytes()?,
-        ));
-        // The package holds a copy of the node program.
-        drop(node_package);
+        let program = payload.node_program.to_vec();
+        own_debs.push(node_package::file_for(stock, program, probed.dates.epoch)?);
         let chosen = choose::choose_packages(stock, payload.local_debs, own_debs, self.interrupt)?;
 
         let kernel_args = if self.args.kernel_args.is_empty() {
@@ -161,11 +136,8 @@ impl BuildSteps<'_> {
             .plan_changes(stock, &probed.boot_files, additions)?;
         let has_gateway_vm = payload.gateway_vm.is_some();
         plan.added.extend(payload.gateway_vm);
-        plan.add(
-            manifest::STOCK_SECTORS_PATH,
-            0o644,
-            self.inputs.overwritten_bytes.clone(),
-        );
+        let stock_sectors = self.inputs.overwritten_bytes.clone();
+        plan.add(manifest::STOCK_SECTORS_PATH, 0o644, stock_sectors);
         debug!(
             "planned {} files to add and {} to move",
             plan.added.len(),
@@ -201,16 +173,10 @@ impl BuildSteps<'_> {
         };
         probed.family.add_boot_check(plan, &job)?;
 
-        plan.add(
-            crc_table::CRC_TABLE_PATH,
-            0o644,
-            crc_table::placeholder_table(stock)?,
-        );
-        let placeholder = self.manifest(
-            plan,
-            &"0".repeat(64),
-            &crc_table::placeholder_installer_files(stock)?,
-        )?;
+        let table = crc_table::placeholder_table(stock)?;
+        plan.add(crc_table::CRC_TABLE_PATH, 0o644, table);
+        let installer_files = crc_table::placeholder_installer_files(stock)?;
+        let placeholder = self.manifest(plan, &"0".repeat(64), &installer_files)?;
         plan.add(manifest::MANIFEST_PATH, 0o644, placeholder);
 
         xorriso::stage_files(plan, &probed.dates, staging)
@@ -236,9 +202,7 @@ impl BuildSteps<'_> {
         skeleton: &SkeletonIso,
         copied: CopiedIso,
     ) -> Result<BuildReport> {
-        let mut phase = self
-            .progress
-            .start_phase("write", planned.plan.added_bytes());
+        let mut phase = Progress::new().start_phase("write", planned.plan.added_bytes());
         skeleton.transfer_changes_to(&self.workdir.image_file)?;
         let build_id = self.fill_in_placeholders(&mut planned, &copied)?;
         let plan = &planned.plan;
@@ -252,20 +216,12 @@ impl BuildSteps<'_> {
         phase.add(plan.added_bytes());
         phase.finish();
 
-        let mut phase = self.progress.start_phase("verify", plan.added_bytes());
-        let boot_files = &self.inputs.probed.boot_files;
-        verify::verify_built_iso(
-            self.stock_image(),
-            &built,
-            plan,
-            boot_files,
-            self.interrupt,
-            &mut phase,
-        )
-        .context(READING_BACK)?;
+        let mut phase = Progress::new().start_phase("verify", plan.added_bytes());
+        let stock = self.stock_image();
+        let boot = &self.inputs.probed.boot_files;
         let family = self.inputs.probed.family;
-        family
-            .require_bootable(self.stock_image(), &built, boot_files)
+        verify::verify_built_iso(stock, &built, plan, boot, self.interrupt, &mut phase)
+            .and_then(|()| family.require_bootable(stock, &built, boot))
             .context(READING_BACK)?;
         phase.finish();
 
@@ -279,12 +235,8 @@ impl BuildSteps<'_> {
         copied: &CopiedIso,
     ) -> Result<String> {
         let plan = &mut planned.plan;
-        plan.fill_placeholders([AddedFile {
-            path: crc_table::CRC_TABLE_PATH.to_owned(),
-            mode: 0o644,
-            bytes: copied.crcs.to_bytes().into(),
-            ..AddedFile::default()
-        }]);
+        let table = copied.crcs.to_bytes();
+        plan.fill_placeholders([AddedFile::new(crc_table::CRC_TABLE_PATH, 0o644, table)]);
 
         // The manifest does not list itself.
         plan.remove(manifest::MANIFEST_PATH);

@@ -1,6 +1,6 @@
 //! The trees of two images: what was added, removed, changed and moved.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fmt::Write;
 use std::io::Read;
 
@@ -57,7 +57,6 @@ pub(crate) fn compare(
     // Reading in the order of the blocks is fastest.
     let mut entries: Vec<&IsoEntry> = before.entries().collect();
     entries.sort_by_key(|entry| entry.extents.first().map_or(0, |extent| extent.block));
-    let mut changed = BTreeMap::new();
     for old in entries {
         let Some(new) = after.get(&old.path) else {
             gone.push(old);
@@ -76,14 +75,12 @@ pub(crate) fn compare(
             }
         }
         if !what.is_empty() {
-            changed.insert(old.path.clone(), what);
+            let path = old.path.clone();
+            files.changed.push(ChangedEntry { path, what });
         }
     }
 
-    files.changed = changed
-        .into_iter()
-        .map(|(path, what)| ChangedEntry { path, what })
-        .collect();
+    files.changed.sort_by(|a, b| a.path.cmp(&b.path));
 
     let mut moved_away = BTreeSet::new();
     for new in after
@@ -153,7 +150,7 @@ struct ImagePair<'a> {
 impl ImagePair<'_> {
     /// Whether two files have the same content, as the installer's kernel shows it.
     fn have_same_content(&mut self, old: &IsoEntry, new: &IsoEntry) -> Result<bool> {
-        if self.is_catalog(old, new) {
+        if self.before.is_boot_catalog(old) && self.after.is_boot_catalog(new) {
             // The catalog holds only block numbers, and `boot` compares its meaning.
             return Ok(true);
         }
@@ -166,7 +163,8 @@ impl ImagePair<'_> {
         if old.zisofs == new.zisofs && old.stored_size() == new.stored_size() {
             let mut old_bytes = self.before.stored_bytes(old);
             let mut new_bytes = self.after.stored_bytes(new);
-            let loader = self.is_loader(old, new).then_some(BOOT_INFO_TABLE);
+            let is_loader = self.before.is_boot_image(old) && self.after.is_boot_image(new);
+            let loader = is_loader.then_some(BOOT_INFO_TABLE);
             let same = readers_equal(&mut old_bytes, &mut new_bytes, loader, self.on_progress)
                 .with_context(reading)?;
             if same || old.zisofs.is_none() {
@@ -195,22 +193,6 @@ impl ImagePair<'_> {
             }
         }
         Ok(None)
-    }
-
-    fn is_loader(&self, old: &IsoEntry, new: &IsoEntry) -> bool {
-        let is_one = |image: &IsoImage, entry: &IsoEntry| {
-            let mut images = image.boot_images().iter();
-            images.any(|boot| entry.starts_at_block(boot.block))
-        };
-        is_one(self.before, old) && is_one(self.after, new)
-    }
-
-    fn is_catalog(&self, old: &IsoEntry, new: &IsoEntry) -> bool {
-        let is_one = |image: &IsoImage, entry: &IsoEntry| {
-            let catalog = image.volume().boot.as_ref();
-            catalog.is_some_and(|catalog| entry.starts_at_block(catalog.block))
-        };
-        is_one(self.before, old) && is_one(self.after, new)
     }
 }
 

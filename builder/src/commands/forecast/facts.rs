@@ -1,7 +1,6 @@
 //! Reads what `cias facts --json` printed.
 
 use std::fs::File;
-use std::io::Read;
 use std::path::Path;
 
 use anyhow::Result;
@@ -9,6 +8,9 @@ use cias_host::outcome::ErrorClass;
 use cias_machine::install::survey::Survey;
 use cias_site::decode::{DecodedText, decode};
 use serde_json::Value;
+
+use crate::io::copy::read_at_most;
+use crate::io::quote;
 
 /// No server has so many disks that its facts are longer.
 const MAX_FACTS_BYTES: u64 = 16 << 20;
@@ -24,7 +26,7 @@ pub(crate) fn display_name(path: &Path) -> String {
     if path == Path::new(STDIN_PATH) {
         "standard input".into()
     } else {
-        cias_site::escape_invisible(&path.display().to_string())
+        quote::shown(path)
     }
 }
 
@@ -35,16 +37,12 @@ pub(crate) fn read(path: &Path) -> Result<Survey> {
     };
     let rerun = "run `cias facts --json` as root on the server, and keep its output in a file";
 
-    let mut bytes = Vec::new();
     let read = if path == Path::new(STDIN_PATH) {
-        std::io::stdin()
-            .lock()
-            .take(MAX_FACTS_BYTES + 1)
-            .read_to_end(&mut bytes)
+        read_at_most(std::io::stdin(), MAX_FACTS_BYTES + 1)
     } else {
-        File::open(path).and_then(|file| file.take(MAX_FACTS_BYTES + 1).read_to_end(&mut bytes))
+        File::open(path).and_then(|file| read_at_most(file, MAX_FACTS_BYTES + 1))
     };
-    read.map_err(|error| refusal(&format!("it cannot be read ({error})"), rerun))?;
+    let bytes = read.map_err(|error| refusal(&format!("it cannot be read ({error})"), rerun))?;
     if bytes.len() as u64 > MAX_FACTS_BYTES {
         return Err(refusal(
             &format!("it has more than {} MiB", MAX_FACTS_BYTES >> 20),

@@ -19,7 +19,7 @@ use machine::{DataDiskForecast, ServerForecast};
 use serde_json::json;
 
 use crate::formats::iso9660::IsoImage;
-use crate::io::output;
+use crate::io::{output, quote};
 use crate::source::family;
 use crate::source::secrets::SecretsArgs;
 
@@ -74,7 +74,7 @@ pub(crate) fn run(args: &MatchArgs) -> Result<()> {
     }
 
     let loaded = args.secrets.load_site(&args.site)?;
-    let site_file = cias_site::escape_invisible(&args.site.display().to_string());
+    let site_file = quote::shown(&args.site);
     let platform = match (&args.iso, loaded.site.proxmox.version) {
         (Some(iso), _) => family::of(&IsoImage::open_partially(iso, &|_| false)?).platform(),
         (None, Some(version)) => family::of_version(version).platform(),

@@ -85,7 +85,6 @@ pub fn make_image(
     interrupt: &Interrupt,
 ) -> Result<GatewayImageReport> {
     let runner = crate::io::runner::interruptible(interrupt);
-    let progress = Progress::new();
     boot_check::grub_version(&runner)?;
 
     workdir::with_workdir(&args.out, interrupt, |workdir| {
@@ -96,7 +95,7 @@ pub fn make_image(
         let system = DebianSystem::ensure(&runner, &directory, args.sources.as_deref())?;
         let (content, bytes) = disk::assemble(&runner, &system, program, &workdir.staging_dir)?;
 
-        let mut phase = progress.start_phase("pack", bytes);
+        let mut phase = Progress::new().start_phase("pack", bytes);
         let mut packed = GzEncoder::new(BufWriter::new(&workdir.image_file), Compression::fast());
         vma::write(
             &mut packed,
@@ -117,7 +116,7 @@ pub fn make_image(
         let mut image = std::fs::File::open(&workdir.image_path)?;
         let (sha256, bytes) =
             copy::hash_reader(&mut image, interrupt, &mut ProgressPhase::silent())?;
-        workdir.publish(&args.out, args.force, progress, interrupt)?;
+        workdir.publish(&args.out, args.force, interrupt)?;
         Ok(GatewayImageReport {
             out: args.out.display().to_string(),
             bytes,

@@ -27,6 +27,7 @@ use super::questions::{InitQuestion, Prompter, ask, parse_option, parse_yes_no};
 use super::storage::{self, NfsExport, SharedStorage};
 use super::terminal::TerminalSession;
 use super::workstation;
+use crate::io::quote;
 use crate::payload::ceph::IsoVersions;
 use crate::source::site_fit::SiteTarget;
 
@@ -466,7 +467,7 @@ fn read_hash(option: &str, path: &Path, parse: HashParser) -> Result<String> {
         File::open(path).and_then(|file| file.take(MAX_HASH_FILE_BYTES).read_to_string(&mut text))
     };
     read.map_err(|error| {
-        let shown = cias_site::escape_invisible(&path.display().to_string());
+        let shown = quote::shown(path);
         ErrorClass::BadInput.error(format!(
             "{option}: cannot read {shown} ({error}): name a file with the hash, or - for \
              standard input"

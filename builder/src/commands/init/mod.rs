@@ -143,13 +143,13 @@ fn choose_target(args: &InitArgs) -> Result<(SiteTarget, Option<ProxmoxVersion>)
 }
 
 fn write_files(args: &InitArgs, given: &SiteAnswers, secrets_path: Option<&Path>) -> Result<()> {
-    let shown = cias_site::escape_invisible(&args.out.display().to_string());
+    let shown = quote::shown(&args.out);
     let (site_text, secrets_text) = file::render(given, args.secrets.as_deref())?;
 
     if let Some((path, text)) = secrets_path.zip(secrets_text) {
         files::write(path, text, 0o600)?;
         files::write(&args.out, site_text, 0o644)?;
-        let path = cias_site::escape_invisible(&path.display().to_string());
+        let path = quote::shown(path);
         log::info!(
             "wrote {shown}, and fresh secrets to {path}, mode 0600: keep it like a root password"
         );
@@ -222,7 +222,7 @@ fn refuse_answer_file(file: &Path, from: Option<&Path>) -> Result<()> {
 /// out the nodes that have the old ones. A device, a directory or a link is never replaced, not
 /// even with --force.
 fn require_writable(file: &Path, force: bool) -> Result<()> {
-    let shown = cias_site::escape_invisible(&file.display().to_string());
+    let shown = quote::shown(file);
     workdir::refuse_special_file(file)?;
     match file.symlink_metadata() {
         Ok(found) if found.is_dir() => Err(ErrorClass::Refused.error(format!(

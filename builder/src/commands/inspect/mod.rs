@@ -134,7 +134,7 @@ fn print_verification(args: &InspectArgs, iso: &Path, site_path: Option<&Path>) 
             Some(path) => Some(args.secrets.load_site(path)?.site.secrets.key),
             None => None,
         };
-        verify::verify_iso(iso, site_key.as_deref(), Progress::new(), &interrupt)
+        verify::verify_iso(iso, site_key.as_deref(), &interrupt)
     })?;
 
     if args.json {

@@ -14,12 +14,12 @@ use cias_host::outcome::ErrorClass;
 use cias_site::region::{self, RegionPayload};
 use serde::Serialize;
 
-use crate::formats::iso9660::{ByteSource, EntryKind, FileSource, IsoImage};
+use crate::formats::iso9660::{ByteSource, FileSource, IsoImage, StoredBytes};
 use crate::image::crc_table::CrcTable;
 use crate::image::manifest::{FileRecord, Manifest};
 use crate::image::plan::BuildPlan;
 use crate::image::site_files::BootScreen;
-use crate::image::stock_view::{SourceReader, StockView};
+use crate::image::stock_view::StockView;
 use crate::image::{crc_table, manifest, site_files};
 use crate::io::copy;
 use crate::io::progress::{Progress, ProgressPhase};
@@ -51,19 +51,17 @@ pub struct VerifyReport {
 pub(crate) fn verify_iso(
     path: &Path,
     key: Option<&str>,
-    progress: Progress,
     interrupt: &Interrupt,
 ) -> Result<VerifyReport> {
     let verifying = || format!("verifying {}", path.display());
     let source = FileSource::open(path).with_context(verifying)?;
-    verify_source(Arc::new(source), key, progress, interrupt).with_context(verifying)
+    verify_source(Arc::new(source), key, interrupt).with_context(verifying)
 }
 
 /// Like [`verify_iso`], for an image that is a [`ByteSource`].
 pub fn verify_source(
     source: Arc<dyn ByteSource>,
     key: Option<&str>,
-    progress: Progress,
     interrupt: &Interrupt,
 ) -> Result<VerifyReport> {
     let built = IsoImage::read_partially(source, &|_| true)?;
@@ -71,7 +69,7 @@ pub fn verify_source(
     let manifest = Manifest::from_bytes(&manifest_bytes)?;
     let plan = manifest.to_plan()?;
 
-    let mut phase = progress.start_phase("verify", built.size());
+    let mut phase = Progress::new().start_phase("verify", built.size());
     let mut findings = check_added_files(&built, &plan, &manifest.files, interrupt, &mut phase)?;
     findings.extend(check_site_files(
         &built,
@@ -228,7 +226,7 @@ fn check_stock_files(
     let stock = IsoImage::from_source(Box::new(stock_view.clone()))?;
 
     let mut crcs = CrcTable::new(crc_table::data_ranges(&stock)?);
-    let mut stream = SourceReader::new(&stock_view);
+    let mut stream = StoredBytes::all_of(&stock_view);
     let found = copy::hash_and_scan(&mut stream, |bytes| crcs.update(bytes), interrupt, phase)?;
     if found != manifest.source.sha256 {
         let table = built.require(crc_table::CRC_TABLE_PATH)?;
@@ -257,9 +255,6 @@ fn check_stock_files(
         }
     }
 
-    let file_count = stock
-        .entries()
-        .filter(|entry| entry.kind == EntryKind::File)
-        .count();
+    let file_count = stock.files().count();
     Ok((stock.entries().count(), file_count))
 }

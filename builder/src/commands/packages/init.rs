@@ -5,7 +5,6 @@ use cias_host::files;
 use cias_host::outcome::ErrorClass;
 use cias_platform::ceph::needs::STORAGE_LIBRARY;
 use cias_site::ceph::{self, CephRelease};
-use cias_site::escape_invisible;
 
 use super::args::PackagesInitArgs;
 use crate::io::{output, quote, workdir};
@@ -18,7 +17,7 @@ pub fn run(args: &PackagesInitArgs) -> Result<()> {
     };
     workdir::require_replaceable(&args.out, args.force, std::iter::empty())?;
     files::write(&args.out, text, 0o644)?;
-    let shown = escape_invisible(&args.out.display().to_string());
+    let shown = quote::shown(&args.out);
     log::info!("wrote {shown}; fill in mirrors and keys");
     if args.profile == "pve-3.2" {
         output::note("its sources are Debian 7's; for Proxmox VE 9, give --profile pve-9");

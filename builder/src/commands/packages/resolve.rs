@@ -6,15 +6,13 @@ use std::path::Path;
 use anyhow::{Context, Result};
 use cias_host::interrupt::Interrupt;
 use cias_host::outcome::ErrorClass;
-use cias_site::escape_invisible;
 use debversion::Version;
 use serde::Serialize;
 
 use super::apt::PrivateApt;
 use super::index::{ListedPackage, PackageIndex};
 use crate::io::cache::temp_dir_for_apt;
-use crate::io::host_tools;
-use crate::io::{quote, runner};
+use crate::io::{host_tools, quote, runner};
 use crate::payload::closure::UnpackedDeb;
 use crate::payload::installed::StockPackages;
 use crate::payload::lock::{LockedPackage, PackageLock, RESOLVE_COMMAND};
@@ -65,7 +63,7 @@ fn resolve_and_lock(packages: &Path, iso: &Path, interrupt: &Interrupt) -> Resul
     let apt_root = temp_dir_for_apt(&std::env::temp_dir())?;
     let apt = PrivateApt::new(&runner, apt_root.path())?;
     host_tools::GPGV.locate()?;
-    let shown = escape_invisible(&packages.display().to_string());
+    let shown = quote::shown(packages);
     let index = fetch_index(&apt, &request, interrupt)?;
     let resolution = resolve_request(&apt, &request, &index, &system, &shown, interrupt)?;
 
@@ -502,11 +500,10 @@ pub(crate) fn load_current_lock(packages: &Path, command: &str) -> Result<Packag
     if lock.request == request.id()? {
         return Ok(lock);
     }
-    let shown = |path: &Path| escape_invisible(&path.display().to_string());
     Err(ErrorClass::BadInput.error(format!(
         "{} was made from an earlier {}: run `{RESOLVE_COMMAND}` again",
-        shown(&path),
-        shown(packages)
+        quote::shown(&path),
+        quote::shown(packages)
     )))
 }
 

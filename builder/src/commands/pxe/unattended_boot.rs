@@ -9,7 +9,7 @@ use super::directory::Firmwares;
 use super::{memory, menu};
 use crate::formats::iso9660::{IsoEntry, IsoImage};
 use crate::formats::{grub_menu, isolinux};
-use crate::image::manifest::{self, Manifest};
+use crate::image::manifest::Manifest;
 use crate::image::plan::{self, INITRD_ARCHIVE, PACKAGES_DIR, STOCK_SUFFIX};
 
 pub(crate) struct UnattendedBoot {
@@ -73,10 +73,7 @@ impl UnattendedBoot {
         let stock_menu =
             plan::read_menu(image, &format!("{}{STOCK_SUFFIX}", grub_menu::MENU_PATH))?;
         let entry = grub_menu::automated_entry(&stock_menu)?;
-        let manifest = image
-            .get(manifest::MANIFEST_PATH)
-            .context("finding the manifest")?;
-        let manifest = Manifest::from_bytes(&image.read(manifest, manifest::MAX_MANIFEST_BYTES)?)?;
+        let manifest = Manifest::read(image)?;
 
         let stock_initrds = entry.initrds.iter().filter_map(|path| image.resolve(path));
         let packed_bytes = stock_initrds.clone().map(IsoEntry::size).sum();
@@ -84,10 +81,7 @@ impl UnattendedBoot {
         let unused_ranges = stock_initrds
             .chain(image.resolve(&entry.kernel))
             .flat_map(|file| &file.extents)
-            .map(|extent| {
-                let start = extent.offset();
-                start..start + extent.bytes
-            })
+            .map(|extent| extent.offset()..extent.offset() + extent.bytes)
             .collect();
         // The node program is loaded twice beside the image: in our archive, and for the netboot.
         let archive_bytes = image.get(INITRD_ARCHIVE).map_or(0, IsoEntry::size);
@@ -107,8 +101,7 @@ impl UnattendedBoot {
 
 /// The kernel arguments of an isolinux label, changed so that the netboot program starts first.
 pub(crate) fn netboot_args_of_label(label: &isolinux::BootLabel) -> Vec<String> {
-    let words = label.append.iter().flat_map(|text| text.split_whitespace());
-    let words = words.filter(|word| !word.starts_with("initrd="));
+    let words = label.args_without_initrds();
     // Kernels newer than the stock one would limit the initramfs to half of the memory.
     let more = [
         "rootfstype=ramfs".to_owned(),

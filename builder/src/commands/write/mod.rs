@@ -21,7 +21,6 @@ use image::HybridIso;
 use serde::Serialize;
 
 use crate::io::output;
-use crate::io::progress::Progress;
 
 /// Arguments of `write`.
 #[derive(Debug, Args)]
@@ -98,7 +97,6 @@ pub fn run(args: &WriteArgs) -> Result<()> {
         &chosen.disk.path,
         chosen.disk.size,
         iso.source.as_ref(),
-        Progress::new(),
         &interrupt,
     )?;
     drop(open_disk);

@@ -49,7 +49,6 @@ pub(crate) fn transfer(
     name: &Path,
     size: u64,
     iso: &dyn ByteSource,
-    progress: Progress,
     interrupt: &Interrupt,
 ) -> Result<()> {
     let sector =
@@ -62,7 +61,7 @@ pub(crate) fn transfer(
         iso,
         interrupt,
     }
-    .run(progress)
+    .run()
 }
 
 /// What is written where. All numbers are bytes.
@@ -76,9 +75,9 @@ struct IsoTransfer<'a, M> {
 }
 
 impl<M: BlockDevice> IsoTransfer<'_, M> {
-    fn run(&self, progress: Progress) -> Result<()> {
+    fn run(&self) -> Result<()> {
         self.interrupt.check()?;
-        let mut phase = progress.start_phase("write", self.iso.size());
+        let mut phase = Progress::new().start_phase("write", self.iso.size());
         let crcs = self.write(&mut phase).map_err(|error| {
             self.explain_interruption(
                 error,
@@ -87,7 +86,7 @@ impl<M: BlockDevice> IsoTransfer<'_, M> {
         })?;
         phase.finish();
 
-        let mut phase = progress.start_phase("compare", self.iso.size());
+        let mut phase = Progress::new().start_phase("compare", self.iso.size());
         self.compare(&crcs, &mut phase).map_err(|error| {
             self.explain_interruption(error, "was written, but not compared to its end")
         })?;
@@ -349,7 +348,7 @@ mod tests {
             iso: &iso,
             interrupt: &interrupt,
         };
-        let result = transfer.run(Progress::new());
+        let result = transfer.run();
         (drive.bytes.into_inner(), result)
     }
 

@@ -131,9 +131,7 @@ pub fn read_contents(name: &str, deb: &[u8]) -> Result<DebContents> {
     let (member, content) = parts.data;
     let contents = compression::decompress(member, content)
         .and_then(data_tar::list)
-        .map_err(|error| {
-            damaged_deb_error(name, &format!("its {member} is damaged ({error:#})"))
-        })?;
+        .map_err(|error| damaged_member_error(name, member, &error))?;
 
     let news = if contents.has_new_headers {
         DpkgIncompatibility::Headers
@@ -178,9 +176,7 @@ pub(crate) fn require_intact(name: &str, deb: impl Read + Clone) -> Result<()> {
             compression::decompress(&member, &packed).and_then(data_tar::list)
         }
     };
-    listing.map_err(|error| {
-        damaged_deb_error(name, &format!("its {member} is damaged ({error:#})"))
-    })?;
+    listing.map_err(|error| damaged_member_error(name, &member, &error))?;
     Ok(())
 }
 
@@ -196,13 +192,10 @@ pub(super) struct DebMembers<'a> {
 
 impl<'a> DebMembers<'a> {
     pub(crate) fn split(name: &str, deb: &'a [u8]) -> Result<Self> {
-        let members =
+        let mut members =
             ar::read(deb, false).map_err(|error| damaged_deb_error(name, &error.to_string()))?;
         // Members that a reader may ignore have names that begin with `_` (deb(5)).
-        let members: Vec<_> = members
-            .into_iter()
-            .filter(|(member, _)| !member.starts_with('_'))
-            .collect();
+        members.retain(|(member, _)| !member.starts_with('_'));
         if !members
             .first()
             .is_some_and(|(member, text)| *member == "debian-binary" && text.starts_with(b"2."))
@@ -241,6 +234,10 @@ pub(super) fn damaged_deb_error(name: &str, what: &str) -> anyhow::Error {
     ))
 }
 
+fn damaged_member_error(name: &str, member: &str, error: &anyhow::Error) -> anyhow::Error {
+    damaged_deb_error(name, &format!("its {member} is damaged ({error:#})"))
+}
+
 fn find_control(name: &str, deb: &[u8], is_prefix: bool) -> Result<ControlFiles> {
     let members =
         ar::read(deb, is_prefix).map_err(|error| damaged_deb_error(name, &error.to_string()))?;
@@ -254,7 +251,7 @@ fn find_control(name: &str, deb: &[u8], is_prefix: bool) -> Result<ControlFiles>
 fn unpack_control_files(name: &str, (member, content): (&str, &[u8])) -> Result<ControlFiles> {
     compression::decompress(member, content)
         .and_then(|archive| read_control_files(archive.take(MAX_CONTROL_ARCHIVE_BYTES)))
-        .map_err(|error| damaged_deb_error(name, &format!("its {member} is damaged ({error:#})")))
+        .map_err(|error| damaged_member_error(name, member, &error))
 }
 
 fn read_control_files(mut archive: impl Read) -> Result<ControlFiles> {

@@ -1,5 +1,6 @@
 //! The stored bytes of a file: its extents, read one after the other.
 
+use std::borrow::Cow;
 use std::io::{ErrorKind, Read, Seek, SeekFrom};
 
 use anyhow::{Context, Result};
@@ -20,11 +21,12 @@ impl Extent {
     }
 }
 
-/// Reads the stored bytes of a file. The extents were checked against the image when it was opened.
+/// Reads the stored bytes of a file, or a whole image. The extents were checked against the image
+/// when it was opened.
 #[derive(Clone)]
 pub struct StoredBytes<'a> {
     source: &'a dyn ByteSource,
-    extents: &'a [Extent],
+    extents: Cow<'a, [Extent]>,
     position: u64,
 }
 
@@ -32,7 +34,17 @@ impl<'a> StoredBytes<'a> {
     pub(super) fn new(source: &'a dyn ByteSource, extents: &'a [Extent]) -> Self {
         Self {
             source,
-            extents,
+            extents: extents.into(),
+            position: 0,
+        }
+    }
+
+    /// Reads `source` from its first byte to its last.
+    pub(crate) fn all_of(source: &'a dyn ByteSource) -> Self {
+        let bytes = source.size();
+        Self {
+            source,
+            extents: vec![Extent { block: 0, bytes }].into(),
             position: 0,
         }
     }
@@ -60,7 +72,7 @@ impl<'a> StoredBytes<'a> {
 impl Read for StoredBytes<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> std::io::Result<usize> {
         let mut extent_start = 0;
-        for extent in self.extents {
+        for extent in self.extents.iter() {
             let offset_in_extent = self.position - extent_start;
             if offset_in_extent < extent.bytes {
                 let left = usize::try_from(extent.bytes - offset_in_extent).unwrap_or(usize::MAX);

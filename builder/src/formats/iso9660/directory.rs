@@ -5,12 +5,12 @@ use std::fmt::Write as _;
 
 use anyhow::Result;
 
-use super::budget::WalkBudget;
 use super::content::Extent;
 use super::entry::{EntryKind, IsoEntry};
 use super::rockridge::{self, PosixAttributes, RockRidgeAttributes};
 use super::source::{
-    BLOCK_BYTES, ByteSource, check_range, damaged_image_error, le32, read_block, read_range,
+    BLOCK_BYTES, ByteSource, WalkBudget, check_range, damaged_image_error, le32, read_block,
+    read_range,
 };
 
 /// Longest directory, in bytes: some 200 000 records.

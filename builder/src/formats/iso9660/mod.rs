@@ -5,7 +5,6 @@
 //! UDF, sparse files or time stamps. Images are untrusted: every length is checked against the
 //! image before memory is allocated, and every walk has a budget.
 
-mod budget;
 mod content;
 mod directory;
 mod entry;
@@ -29,6 +28,7 @@ pub use file_source::FileSource;
 pub(crate) use file_source::is_drive;
 pub(crate) use partitions::MAX_PADDING_BYTES;
 use source::damaged_image_error;
+pub(crate) use source::le32;
 pub use source::{BLOCK_BYTES, ByteSource};
 pub use volume::{BootCatalog, BootImage, VolumeInfo};
 pub use zisofs::{MAGIC as ZISOFS_MAGIC, ZisofsParams};
@@ -71,8 +71,7 @@ impl IsoImage {
         should_enter: &dyn Fn(&str) -> bool,
     ) -> Result<Self> {
         let volume = volume::read(source.as_ref())?;
-        let bytes = u64::from(volume.blocks) * BLOCK_BYTES;
-        source::check_range(source.as_ref(), 0, bytes, "the volume")?;
+        source::check_range(source.as_ref(), 0, volume.bytes(), "the volume")?;
         let (entries, rock_ridge) = directory::walk(source.as_ref(), volume.root, should_enter)?;
         Ok(Self {
             source,
@@ -119,6 +118,11 @@ impl IsoImage {
         self.entries.values()
     }
 
+    /// The regular files in the order of their paths.
+    pub(crate) fn files(&self) -> impl Iterator<Item = &IsoEntry> {
+        self.entries().filter(|entry| entry.kind == EntryKind::File)
+    }
+
     /// The entry at exactly this path; links are not followed.
     pub fn get(&self, path: &str) -> Option<&IsoEntry> {
         self.entries.get(path)
@@ -126,8 +130,7 @@ impl IsoImage {
 
     /// The regular file that begins at `block`.
     pub(crate) fn file_at_block(&self, block: u32) -> Option<&IsoEntry> {
-        self.entries()
-            .find(|entry| entry.kind == EntryKind::File && entry.starts_at_block(block))
+        self.files().find(|entry| entry.starts_at_block(block))
     }
 
     /// The entries directly inside `directory`, in the order of their names.
@@ -225,6 +228,18 @@ impl IsoImage {
     /// The entry at `path`, which must be there.
     pub(crate) fn require(&self, path: &str) -> Result<&IsoEntry> {
         self.get(path).with_context(|| format!("finding {path}"))
+    }
+
+    /// Whether `entry` is the boot catalog.
+    pub(crate) fn is_boot_catalog(&self, entry: &IsoEntry) -> bool {
+        let catalog = self.volume.boot.as_ref();
+        catalog.is_some_and(|catalog| entry.starts_at_block(catalog.block))
+    }
+
+    /// Whether the boot catalog names `entry`.
+    pub(crate) fn is_boot_image(&self, entry: &IsoEntry) -> bool {
+        let mut images = self.boot_images().iter();
+        images.any(|boot| entry.starts_at_block(boot.block))
     }
 
     /// The boot images that the catalog names.

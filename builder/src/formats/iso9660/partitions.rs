@@ -20,7 +20,7 @@ pub(crate) const MAX_PADDING_BYTES: u64 = 64 << 20;
 /// The end of the image that begins at the first byte. In a hybrid image the partition table has
 /// it, with the padding.
 pub(crate) fn image_end(source: &dyn ByteSource, volume: &VolumeInfo) -> u64 {
-    let min_end = u64::from(volume.blocks) * BLOCK_BYTES;
+    let min_end = volume.bytes();
     let max_end = min_end.saturating_add(MAX_PADDING_BYTES).min(source.size());
     let partitions = read_partitions(source).unwrap_or_default();
     let ends = partitions

@@ -2,8 +2,7 @@
 
 use anyhow::Result;
 
-use super::budget::WalkBudget;
-use super::source::{BLOCK_BYTES, ByteSource, damaged_image_error, le32, read_range};
+use super::source::{BLOCK_BYTES, ByteSource, WalkBudget, damaged_image_error, le32, read_range};
 use super::zisofs::ZisofsParams;
 
 /// Continuation areas that one record may chain.
@@ -21,6 +20,8 @@ pub(crate) struct RockRidgeAttributes {
     pub(crate) posix: Option<PosixAttributes>,
     /// Target of a symbolic link.
     pub(crate) target: Option<Vec<u8>>,
+    /// Whether the last component of `target` continues in the next one.
+    component_continues: bool,
     /// The block of the directory that belongs here (`CL`), if it was relocated.
     pub(crate) child_link: Option<u32>,
     /// Whether this is the relocated copy (`RE`), to be left out of listings.
@@ -53,8 +54,7 @@ pub(crate) fn parse(
     budget: &mut WalkBudget,
 ) -> Result<RockRidgeAttributes> {
     let mut attributes = RockRidgeAttributes::default();
-    let mut link = LinkBuilder::default();
-    let mut next = parse_area(area, &mut attributes, &mut link)?;
+    let mut next = parse_area(area, &mut attributes)?;
     for _ in 0..MAX_CONTINUATIONS {
         let Some(at) = next else { break };
         let bytes = u64::from(at.bytes);
@@ -62,7 +62,7 @@ pub(crate) fn parse(
         let start = u64::from(at.block) * BLOCK_BYTES + u64::from(at.offset);
         let what = "a continuation area";
         let area = read_range(source, start, bytes, 16 * BLOCK_BYTES, what)?;
-        next = parse_area(&area, &mut attributes, &mut link)?;
+        next = parse_area(&area, &mut attributes)?;
     }
 
     if next.is_some() {
@@ -70,7 +70,6 @@ pub(crate) fn parse(
             "a chain of continuation areas has no end",
         ));
     }
-    attributes.target = link.finish();
     Ok(attributes)
 }
 
@@ -78,7 +77,6 @@ pub(crate) fn parse(
 fn parse_area(
     mut area: &[u8],
     attributes: &mut RockRidgeAttributes,
-    link: &mut LinkBuilder,
 ) -> Result<Option<Continuation>> {
     let mut next = None;
     while area.len() >= 4 {
@@ -94,7 +92,7 @@ fn parse_area(
             b"SP" => attributes.skip = entry.get(6).copied(),
             b"PX" => attributes.posix = parse_posix(entry),
             b"NM" => add_name(entry, attributes)?,
-            b"SL" => link.add(entry)?,
+            b"SL" => add_link_components(entry, attributes)?,
             b"CL" => attributes.child_link = le32(entry, 4),
             b"RE" => attributes.relocated = true,
             b"ZF" => attributes.zisofs = ZisofsParams::from_entry(entry),
@@ -137,46 +135,32 @@ fn add_name(entry: &[u8], attributes: &mut RockRidgeAttributes) -> Result<()> {
     Ok(())
 }
 
-/// Builds the target of a symbolic link from the components of one or several `SL` entries.
-#[derive(Default)]
-struct LinkBuilder {
-    target: Vec<u8>,
-    has_components: bool,
-    /// Whether the last component continues in the next record.
-    continues: bool,
-}
-
-impl LinkBuilder {
-    fn add(&mut self, entry: &[u8]) -> Result<()> {
-        self.has_components = true;
-        let mut rest = entry.get(5..).unwrap_or_default();
-        while let [flags, length, tail @ ..] = rest {
-            let Some((content, tail)) = tail.split_at_checked(usize::from(*length)) else {
-                return Err(damaged_image_error("a symbolic link is cut off"));
-            };
-            rest = tail;
-            if !self.continues && !self.target.is_empty() && self.target.last() != Some(&b'/') {
-                self.target.push(b'/');
-            }
-            match flags & 0b1110 {
-                0b0010 => self.target.push(b'.'),
-                0b0100 => self.target.extend_from_slice(b".."),
-                0b1000 => self.target = b"/".to_vec(),
-                _ => self.target.extend_from_slice(content),
-            }
-            self.continues = flags & 1 != 0;
-            if self.target.len() > MAX_TARGET {
-                return Err(damaged_image_error(&format!(
-                    "a symbolic link is longer than {MAX_TARGET} bytes"
-                )));
-            }
+/// Appends the components of an `SL` entry to the target of a symbolic link.
+fn add_link_components(entry: &[u8], attributes: &mut RockRidgeAttributes) -> Result<()> {
+    let target = attributes.target.get_or_insert_default();
+    let mut rest = entry.get(5..).unwrap_or_default();
+    while let [flags, length, tail @ ..] = rest {
+        let Some((content, tail)) = tail.split_at_checked(usize::from(*length)) else {
+            return Err(damaged_image_error("a symbolic link is cut off"));
+        };
+        rest = tail;
+        if !attributes.component_continues && !target.is_empty() && target.last() != Some(&b'/') {
+            target.push(b'/');
         }
-        Ok(())
+        match flags & 0b1110 {
+            0b0010 => target.push(b'.'),
+            0b0100 => target.extend_from_slice(b".."),
+            0b1000 => *target = b"/".to_vec(),
+            _ => target.extend_from_slice(content),
+        }
+        attributes.component_continues = flags & 1 != 0;
+        if target.len() > MAX_TARGET {
+            return Err(damaged_image_error(&format!(
+                "a symbolic link is longer than {MAX_TARGET} bytes"
+            )));
+        }
     }
-
-    fn finish(self) -> Option<Vec<u8>> {
-        self.has_components.then_some(self.target)
-    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -1,4 +1,5 @@
-//! The sources of an image's bytes, and functions that read from them with all ranges checked.
+//! The sources of an image's bytes, and functions that read from them with all ranges checked
+//! and the work limited.
 
 use anyhow::{Context, Result};
 use cias_host::outcome::ErrorClass;
@@ -87,4 +88,37 @@ pub(crate) fn le32(bytes: &[u8], at: usize) -> Option<u32> {
 /// Reads the block with the number `block`. `what` names it in errors.
 pub(super) fn read_block(source: &dyn ByteSource, block: u64, what: &str) -> Result<Vec<u8>> {
     read_range(source, block * BLOCK_BYTES, BLOCK_BYTES, BLOCK_BYTES, what)
+}
+
+/// What one walk over an image may use up, so that a hostile image ends in an error instead of a
+/// long wait.
+pub(super) struct WalkBudget {
+    entries: u32,
+    bytes: u64,
+}
+
+impl WalkBudget {
+    /// Ten times what the largest Proxmox ISO needs.
+    pub(super) fn new() -> Self {
+        Self {
+            entries: 500_000,
+            bytes: 256 << 20,
+        }
+    }
+
+    pub(super) fn count_entry(&mut self) -> Result<()> {
+        self.entries = self
+            .entries
+            .checked_sub(1)
+            .ok_or_else(|| damaged_image_error("it has more than 500000 files"))?;
+        Ok(())
+    }
+
+    pub(super) fn spend(&mut self, bytes: u64) -> Result<()> {
+        self.bytes = self
+            .bytes
+            .checked_sub(bytes)
+            .ok_or_else(|| damaged_image_error("its directories are longer than 256 MiB"))?;
+        Ok(())
+    }
 }

@@ -29,6 +29,13 @@ pub struct VolumeInfo {
     pub boot: Option<BootCatalog>,
 }
 
+impl VolumeInfo {
+    /// The length of the volume.
+    pub(crate) fn bytes(&self) -> u64 {
+        u64::from(self.blocks) * BLOCK_BYTES
+    }
+}
+
 /// El Torito boot catalog.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BootCatalog {
@@ -95,8 +102,8 @@ pub fn read(source: &dyn ByteSource) -> Result<VolumeInfo> {
 }
 
 fn parse_primary_descriptor(block: &[u8]) -> Result<VolumeInfo> {
-    let too_short = || damaged_image_error("its primary volume descriptor is short");
-    let block_size = le16(block, 128).ok_or_else(too_short)?;
+    let number = |at| le32(block, at).unwrap_or_default();
+    let block_size = le16(block, 128).unwrap_or_default();
     if u64::from(block_size) != BLOCK_BYTES {
         return Err(damaged_image_error(&format!(
             "its block size is {block_size}, wanted {BLOCK_BYTES}"
@@ -105,13 +112,10 @@ fn parse_primary_descriptor(block: &[u8]) -> Result<VolumeInfo> {
 
     Ok(VolumeInfo {
         label: padded_text(&block[40..72]),
-        blocks: le32(block, 80).ok_or_else(too_short)?,
+        blocks: number(80),
         created: padded_text(&block[813..829]),
         modified: padded_text(&block[830..846]),
-        root: (
-            le32(block, 158).ok_or_else(too_short)?,
-            le32(block, 166).ok_or_else(too_short)?,
-        ),
+        root: (number(158), number(166)),
         joliet: false,
         boot: None,
     })
@@ -135,10 +139,10 @@ fn read_catalog(source: &dyn ByteSource, block: u32) -> Result<BootCatalog> {
         match record[0] {
             // A section header.
             0x90 | 0x91 => platform = record[1],
-            0x88 => images.push(parse_boot_image(record, platform, true)),
+            0x88 => images.extend(parse_boot_image(record, platform, true)),
             // An initial entry that is not bootable.
             0x00 if images.is_empty() && record[1..].iter().any(|&byte| byte != 0) => {
-                images.push(parse_boot_image(record, platform, false));
+                images.extend(parse_boot_image(record, platform, false));
             }
             // An extension of the previous entry.
             0x44 => {}
@@ -146,10 +150,7 @@ fn read_catalog(source: &dyn ByteSource, block: u32) -> Result<BootCatalog> {
         }
     }
 
-    Ok(BootCatalog {
-        block,
-        images: images.into_iter().flatten().collect(),
-    })
+    Ok(BootCatalog { block, images })
 }
 
 fn parse_boot_image(record: &[u8], platform: u8, bootable: bool) -> Option<BootImage> {

@@ -1,7 +1,7 @@
 //! zisofs (version 1): files stored as zlib blocks, which the kernel unpacks on read and boot
 //! loaders do not.
 
-use std::io::Read;
+use std::io::{BufRead, Cursor, Read};
 
 use anyhow::Result;
 
@@ -40,9 +40,8 @@ pub(crate) struct ZisofsReader<'a> {
     content: StoredBytes<'a>,
     parameters: ZisofsParams,
     next_block: u64,
-    plain: Vec<u8>,
-    /// How much of `plain` has been read.
-    used: usize,
+    /// The block that is being read.
+    plain: Cursor<Vec<u8>>,
 }
 
 impl<'a> ZisofsReader<'a> {
@@ -64,18 +63,17 @@ impl<'a> ZisofsReader<'a> {
             content,
             parameters,
             next_block: 0,
-            plain: Vec::new(),
-            used: 0,
+            plain: Cursor::default(),
         })
     }
 
-    /// Unpacks the next block; false at the end.
-    fn unpack_next_block(&mut self) -> Result<bool> {
+    /// Unpacks the next block, unless the file has ended.
+    fn unpack_next_block(&mut self) -> Result<()> {
         let block_size = 1_u64 << self.parameters.block_log2;
         let done = self.next_block * block_size;
         let left = u64::from(self.parameters.size).saturating_sub(done);
         if left == 0 {
-            return Ok(false);
+            return Ok(());
         }
 
         let mut pointers = [0; 8];
@@ -94,36 +92,27 @@ impl<'a> ZisofsReader<'a> {
         };
 
         let wanted = usize::try_from(left.min(block_size))?;
-        self.plain.clear();
-        self.plain.resize(wanted, 0);
-        self.used = 0;
+        self.plain = Cursor::new(vec![0; wanted]);
         self.next_block += 1;
         // No stored bytes: a block of zeros.
         if length > 0 {
             let mut packed = vec![0; usize::try_from(length)?];
             self.content.fill_at(&mut packed, start)?;
             flate2::read::ZlibDecoder::new(packed.as_slice())
-                .read_exact(&mut self.plain)
+                .read_exact(self.plain.get_mut())
                 .map_err(|error| {
                     damaged_image_error(&format!("a zisofs block does not unpack: {error}"))
                 })?;
         }
-        Ok(true)
+        Ok(())
     }
 }
 
 impl Read for ZisofsReader<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> std::io::Result<usize> {
-        if self.used == self.plain.len() {
-            let has_more = self.unpack_next_block().map_err(std::io::Error::other)?;
-            if !has_more {
-                return Ok(0);
-            }
+        if self.plain.fill_buf()?.is_empty() {
+            self.unpack_next_block().map_err(std::io::Error::other)?;
         }
-        let rest = &self.plain[self.used..];
-        let count = rest.len().min(buffer.len());
-        buffer[..count].copy_from_slice(&rest[..count]);
-        self.used += count;
-        Ok(count)
+        self.plain.read(buffer)
     }
 }

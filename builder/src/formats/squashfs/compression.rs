@@ -8,7 +8,7 @@ use backhand::compression::CompressionAction;
 use backhand::{BackhandError, FilesystemCompressor, MAX_BLOCK_SIZE};
 use ruzstd::decoding::StreamingDecoder;
 
-use crate::formats::unsupported::UnsupportedFormat;
+use crate::formats::UnsupportedFormat;
 
 /// The length of the header of an xz stream.
 const XZ_STREAM_HEADER_BYTES: usize = 12;

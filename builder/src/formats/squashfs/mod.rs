@@ -15,8 +15,8 @@ use cias_host::outcome::ErrorClass;
 use compression::{Compressor, Unpacker};
 pub(crate) use superblock::Superblock;
 
+use crate::formats::UnsupportedFormat;
 use crate::formats::iso9660::{EntryKind, IsoEntry, IsoImage};
-use crate::formats::unsupported::UnsupportedFormat;
 
 /// A path that needs more links than this counts as a loop.
 const MAX_LINKS: usize = 16;

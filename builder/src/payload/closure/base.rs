@@ -9,6 +9,7 @@ use cias_host::outcome::ErrorClass;
 use tar::{Archive, Entries};
 
 use crate::formats::deb::control::{ControlParagraph, parse};
+use crate::io::copy::read_at_most;
 
 /// The largest of dpkg's files that is read, in bytes.
 const MAX_DPKG_FILE_BYTES: u64 = 64 << 20;
@@ -153,10 +154,7 @@ fn no_status_error() -> anyhow::Error {
 }
 
 fn read_text(content: &mut dyn Read) -> Result<String> {
-    let mut text = Vec::new();
-    content
-        .take(MAX_DPKG_FILE_BYTES)
-        .read_to_end(&mut text)
+    let text = read_at_most(content, MAX_DPKG_FILE_BYTES)
         .context("reading dpkg's records in the base system")?;
     Ok(String::from_utf8_lossy(&text).into_owned())
 }

@@ -109,10 +109,7 @@ fn problems_for_others(
 ) -> Vec<String> {
     let before = ProviderIndex::new(base, image.iter().chain(outdated));
     let mut problems = Vec::new();
-    for UnpackedDeb {
-        control: package, ..
-    } in image
-    {
+    for package in image.iter().map(|unpacked| &unpacked.control) {
         for field in ["Pre-Depends", "Depends"] {
             for clause in clauses(package.field(field)) {
                 if before.satisfies(&clause) && !world.satisfies(&clause) {

@@ -16,7 +16,7 @@ use crate::formats::deb::relation::replaces;
 pub(crate) struct DebWithFiles<'a> {
     /// The name of its file: files are unpacked in ASCII order.
     pub(crate) file: &'a str,
-    pub(crate) contents: &'a DebContents,
+    pub(crate) contents: DebContents,
     /// Whether the build adds the package. A file that only stock packages share is not the build's
     /// problem.
     pub(crate) is_added: bool,
@@ -160,13 +160,13 @@ mod tests {
             incompatibility: DpkgIncompatibility::None,
             unknown_trigger: None,
         };
-        let wholes: Vec<DebContents> = cases.iter().map(whole).collect();
-        let packages = cases.iter().zip(&wholes);
-        let packages = packages.map(|((file, _, _, is_added), whole)| DebWithFiles {
-            file,
-            contents: whole,
-            is_added: *is_added,
-        });
+        let packages = cases
+            .iter()
+            .map(|case @ (file, _, _, is_added)| DebWithFiles {
+                file,
+                contents: whole(case),
+                is_added: *is_added,
+            });
         let result = check_files(&parse(BASE), files, packages.collect());
         result.err().map_or_default(|error| error.to_string())
     }

@@ -4,12 +4,13 @@ mod elf;
 
 use std::borrow::Cow;
 use std::fs::File;
-use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use cias_host::outcome::ErrorClass;
 use elf::{MAX_BYTES, NAME, TARGET};
+
+use crate::io::copy::read_at_most;
 
 /// The node program that `build.rs` embedded. Empty in a debug build.
 static EMBEDDED_NODE_PROGRAM: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/cias-firstboot"));
@@ -35,22 +36,16 @@ pub(crate) fn load(given: Option<&Path>) -> Result<Cow<'static, [u8]>> {
         )));
     }
 
-    let bytes = read_limited(&path).with_context(|| format!("reading {shown}"))?;
+    // One byte more than the limit shows that the program is too large.
+    let bytes = File::open(&path)
+        .and_then(|file| read_at_most(file, MAX_BYTES as u64 + 1))
+        .with_context(|| format!("reading {shown}"))?;
     elf::check(&bytes).map_err(|what| {
         ErrorClass::BadInput.error(format!(
             "{shown} {what}; build it with `cargo build --release -p {NAME} --target {TARGET}`"
         ))
     })?;
     Ok(bytes.into())
-}
-
-/// Reads at most one byte more than the node program may have.
-fn read_limited(path: &Path) -> std::io::Result<Vec<u8>> {
-    let mut bytes = Vec::new();
-    File::open(path)?
-        .take(MAX_BYTES as u64 + 1)
-        .read_to_end(&mut bytes)?;
-    Ok(bytes)
 }
 
 fn find_near_builder() -> Result<PathBuf> {

@@ -7,6 +7,8 @@ use anyhow::Result;
 use cias_host::hex;
 use md5::{Digest, Md5};
 
+use crate::io::copy::read_at_most;
+
 /// The directory of dpkg's checksum lists. Each line is the MD5, two spaces, and the path without a
 /// leading slash.
 const DPKG_INFO_DIR: &str = "var/lib/dpkg/info/";
@@ -48,8 +50,7 @@ impl SuspectFiles {
     /// Compares the files with a list. If two packages have the same path, one of the files was
     /// diverted, so one matching checksum is enough.
     pub(crate) fn compare_with_list(&mut self, list: impl Read) -> Result<()> {
-        let mut bytes = Vec::new();
-        list.take(MAX_LIST_BYTES).read_to_end(&mut bytes)?;
+        let bytes = read_at_most(list, MAX_LIST_BYTES)?;
         for (md5, path) in String::from_utf8_lossy(&bytes)
             .lines()
             .filter_map(|line| line.split_once("  "))

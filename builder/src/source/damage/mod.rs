@@ -7,29 +7,35 @@
 
 mod base;
 mod dpkg;
-mod kernel;
-mod squashfs;
 
 use std::collections::BTreeSet;
 use std::io::Read;
 use std::ops::Range;
 use std::path::Path;
 
-use anyhow::Result;
+use anyhow::{Result, bail, ensure};
 use cias_host::interrupt::Interrupt;
 use cias_host::outcome::ErrorClass;
 use flate2::read::MultiGzDecoder;
 
+use crate::formats::UnsupportedFormat;
 use crate::formats::deb::read::require_intact;
 use crate::formats::initrd::{self, ScanDepth};
-use crate::formats::iso9660::{BLOCK_BYTES, EntryKind, IsoEntry, IsoImage};
-use crate::formats::unsupported::UnsupportedFormat;
+use crate::formats::iso9660::{BLOCK_BYTES, IsoEntry, IsoImage};
+use crate::formats::squashfs::Superblock;
+use crate::image::crc_table::crc32;
 
 /// Shorter runs of zeros are ignored: most programs have some, and downloads come in larger pieces.
 const MIN_RUN_BYTES: u64 = 16 << 10;
 /// This many adjacent files of nothing but zeros are a hole. Two could be the empty logs of two
 /// programs.
 const MIN_ZEROED_FILES: usize = 3;
+
+/// The first version of Linux's boot protocol with a checksum.
+const FIRST_PROTOCOL_WITH_CRC: u16 = 0x208;
+/// Bytes of a sector and of a paragraph, in which a kernel's header counts.
+const SECTOR_BYTES: u64 = 512;
+const PARAGRAPH_BYTES: u64 = 16;
 
 /// Collects the long runs of zeros in an image while it is fed the image from the first byte on.
 #[derive(Debug, Default)]
@@ -93,8 +99,7 @@ pub(crate) fn require_no_holes(
     };
 
     let suspects: Vec<(&IsoEntry, Vec<Range<u64>>)> = image
-        .entries()
-        .filter(|entry| entry.kind == EntryKind::File)
+        .files()
         .map(|entry| (entry, zeros.runs_in_file(entry)))
         .filter(|(_, runs)| !runs.is_empty())
         .collect();
@@ -162,23 +167,17 @@ fn check_own_checksum(
     if entry.zisofs.is_some() {
         return Some(image.reader(entry).and_then(read_all));
     }
-    match Path::new(&entry.path)
-        .extension()
-        .and_then(|kind| kind.to_str())
-        .unwrap_or_default()
-    {
-        "deb" => Some(require_intact(&entry.path, image.stored_bytes(entry))),
-        "tar" => Some(base::check(image.stored_bytes(entry), runs, interrupt)),
-        "gz" => Some(read_all(MultiGzDecoder::new(image.stored_bytes(entry)))),
-        "squashfs" => Some(squashfs::check(
-            image.stored_bytes(entry),
-            entry.size(),
-            runs,
-        )),
-        "img" if is_zstd(image.stored_bytes(entry)) => {
-            Some(initrd::scan(image.stored_bytes(entry), ScanDepth::Whole).map(drop))
+    let stored = image.stored_bytes(entry);
+    let extension = Path::new(&entry.path).extension().unwrap_or_default();
+    match extension.to_str() {
+        Some("deb") => Some(require_intact(&entry.path, stored)),
+        Some("tar") => Some(base::check(stored, runs, interrupt)),
+        Some("gz") => Some(read_all(MultiGzDecoder::new(stored))),
+        Some("squashfs") => Some(check_squashfs(stored, entry.size(), runs)),
+        Some("img") if is_zstd(stored.clone()) => {
+            Some(initrd::scan(stored, ScanDepth::Whole).map(drop))
         }
-        _ => kernel::check(image.stored_bytes(entry), entry.size()),
+        _ => check_kernel(stored, entry.size()),
     }
 }
 
@@ -190,6 +189,49 @@ fn is_zstd(mut content: impl Read) -> bool {
 /// Reads to the end, where gzip and zisofs compare their checksums.
 fn read_all(mut content: impl Read) -> Result<()> {
     std::io::copy(&mut content, &mut std::io::sink())?;
+    Ok(())
+}
+
+/// A squashfs has no checksum. But its blocks are compressed, and compressed data has no long runs
+/// of zeros.
+///
+/// Fails if one of the `runs` of zeros lies where the squashfs of `size` bytes can have none.
+fn check_squashfs(content: impl Read, size: u64, runs: &[Range<u64>]) -> Result<()> {
+    let superblock = Superblock::read(content, size)?;
+    let is_hole = |run: &&Range<u64>| {
+        run.end.min(superblock.used_bytes).saturating_sub(run.start) >= MIN_RUN_BYTES
+    };
+    match runs.iter().find(is_hole) {
+        Some(run) if superblock.is_all_compressed => {
+            bail!("bytes {} to {} of it are zeros", run.start, run.end)
+        }
+        _ => Ok(()),
+    }
+}
+
+/// A Linux kernel ends in a CRC-32 that makes the CRC-32 of the whole file a fixed number. Source:
+/// Linux 2.6.26 and later, `Documentation/x86/boot.txt`, "The image checksum".
+///
+/// Fails unless the kernel of `size` bytes is intact. `None` if it is not a kernel, or if something
+/// follows its checksum, such as a signature, which changes the header.
+fn check_kernel(mut content: impl Read, size: u64) -> Option<Result<()>> {
+    let mut head = [0; 0x208];
+    content.read_exact(&mut head).ok()?;
+    let version = u16::from_le_bytes([head[0x206], head[0x207]]);
+    let sectors = if head[0x1f1] == 0 { 4 } else { head[0x1f1] };
+    let paragraphs = u32::from_le_bytes([head[0x1f4], head[0x1f5], head[0x1f6], head[0x1f7]]);
+    let end = (u64::from(sectors) + 1) * SECTOR_BYTES + u64::from(paragraphs) * PARAGRAPH_BYTES;
+    let has_checksum =
+        head[0x202..0x206] == *b"HdrS" && version >= FIRST_PROTOCOL_WITH_CRC && end == size;
+    if !has_checksum {
+        return None;
+    }
+
+    Some(require_kernel_checksum(head.chain(content)))
+}
+
+fn require_kernel_checksum(kernel: impl Read) -> Result<()> {
+    ensure!(crc32(kernel)? == u32::MAX, "its checksum does not match");
     Ok(())
 }
 

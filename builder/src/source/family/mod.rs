@@ -6,7 +6,6 @@ mod pve9;
 mod version;
 
 use std::fmt;
-use std::path::Path;
 
 use anyhow::Result;
 use cias_host::outcome::ErrorClass;
@@ -21,8 +20,10 @@ use crate::formats::iso9660::IsoImage;
 use crate::image::manifest::ToolVersions;
 use crate::image::plan::{BootFiles, BuildPlan};
 use crate::image::site_files::BootScreen;
+use crate::io::output::list_or;
 use crate::payload::local_debs::LocalDeb;
 use crate::payload::rules::PackageRules;
+use crate::remaster::boot_check::BootCheckJob;
 use crate::remaster::changes::IsoAdditions;
 use crate::remaster::xorriso::{BootRecords, VolumeDates};
 use crate::source::probes::ProbeResults;
@@ -104,17 +105,6 @@ pub(crate) enum NodeFencer {
     Elector,
     /// Proxmox's ha-manager.
     HaManager,
-}
-
-/// What a boot check of its own is made from.
-pub(crate) struct BootCheckJob<'a> {
-    pub(crate) runner: &'a dyn Runner,
-    pub(crate) stock: &'a IsoImage,
-    pub(crate) boot: &'a BootFiles,
-    /// Identifies the image regardless of its site.
-    pub(crate) image_id: &'a str,
-    /// An empty directory that only this user can read.
-    pub(crate) scratch: &'a Path,
 }
 
 /// The family for a value of `proxmox.version`.
@@ -206,19 +196,11 @@ pub fn detect(image: &IsoImage) -> Result<IsoFamily> {
         .map(crate::formats::iso9660::IsoEntry::name)
         .take(24)
         .collect();
-    let lacking = if missing.is_empty() {
-        "Rock Ridge names".to_owned()
-    } else {
-        missing.join(", ")
-    };
+    let lacking = list_or(&missing, "Rock Ridge names");
     Err(ErrorClass::BadInput.error(format!(
         "the image is none that is known: it lacks {lacking} and has {} at its root; use the \
          ISO of {SUPPORTED_RELEASES}",
-        if root_names.is_empty() {
-            "nothing".to_owned()
-        } else {
-            root_names.join(", ")
-        }
+        list_or(&root_names, "nothing")
     )))
 }
 

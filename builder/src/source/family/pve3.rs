@@ -7,16 +7,15 @@ use cias_platform::Platform;
 use cias_site::tables::{COUNTRY_TABLE_PATH, InstallerTables, KnownNames, ZONE_TABLE_PATH};
 use cias_site::{Finding, LoadedSite, Site};
 
-use super::{BootCheckJob, Family, NodeFencer};
+use super::{Family, NodeFencer};
 use crate::formats::iso9660::IsoImage;
-use crate::formats::isolinux;
 use crate::image::manifest::ToolVersions;
 use crate::image::plan::{self, BootFiles, BuildPlan};
 use crate::image::site_files::BootScreen;
 use crate::io::host_tools::{self, Grub};
 use crate::payload::local_debs::LocalDeb;
 use crate::payload::rules::{LIVE_ROOT_RULES, PackageRules};
-use crate::remaster::boot_check::{self, BootCheckParams};
+use crate::remaster::boot_check::{self, BootCheckJob};
 use crate::remaster::changes::{self, IsoAdditions};
 use crate::remaster::verify;
 use crate::remaster::xorriso::{self, BootRecords, VolumeDates};
@@ -113,17 +112,7 @@ impl Family for Pve3Family {
     }
 
     fn add_boot_check(&self, plan: &mut BuildPlan, job: &BootCheckJob) -> Result<()> {
-        let params = BootCheckParams {
-            image_id: job.image_id,
-            menu: &plan::read_menu(job.stock, &job.boot.menu)?,
-            kernel_args: &plan.kernel_args,
-        };
-        let image = boot_check::make_image(job.runner, job.stock, job.boot, &params, job.scratch)?;
-
-        let marker = boot_check::media_marker_path(job.image_id);
-        plan.add(&marker, 0o644, Vec::new());
-        plan.add(&job.boot.resolve(isolinux::BOOT_CHECK_FILE), 0o644, image);
-        Ok(())
+        boot_check::add_to_plan(plan, job)
     }
 
     fn kernel_args_note(&self, _: &[String]) -> Option<String> {

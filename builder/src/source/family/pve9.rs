@@ -7,7 +7,7 @@ use cias_platform::Platform;
 use cias_site::tables::KnownNames;
 use cias_site::{Finding, LoadedSite, RestoreTime, Site};
 
-use super::{BootCheckJob, Family, NodeFencer};
+use super::{Family, NodeFencer};
 use crate::formats::iso9660::IsoImage;
 use crate::image::manifest::ToolVersions;
 use crate::image::plan::{BootFiles, BuildPlan, INSTALLER_SQUASHFS};
@@ -15,6 +15,7 @@ use crate::image::site_files::BootScreen;
 use crate::io::host_tools;
 use crate::payload::local_debs::LocalDeb;
 use crate::payload::rules::{PackageRules, SQUASHFS_RULES};
+use crate::remaster::boot_check::BootCheckJob;
 use crate::remaster::changes::{self, IsoAdditions};
 use crate::remaster::xorriso::{self, BootRecords, VolumeDates};
 use crate::remaster::{grub_boot, initrd_archive};

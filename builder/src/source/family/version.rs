@@ -4,12 +4,12 @@
 use std::path::Path;
 
 use cias_platform::release::NEWEST_KNOWN_MINOR;
-use cias_site::escape_invisible;
 
 use super::{IsoFamily, SUPPORTED_RELEASES, squashfs_family};
 use crate::formats::iso9660::IsoImage;
 use crate::image::manifest;
-use crate::image::plan::PACKAGES_DIR;
+use crate::image::plan::{CIAS_DIR, PACKAGES_DIR};
+use crate::io::quote;
 use crate::source::probes;
 
 /// Files with lines `KEY='value'` that name product and release.
@@ -32,18 +32,11 @@ impl OtherVersionIso {
     /// `build` made, and for a file that can't be identified, because the command itself reports
     /// what is wrong with that.
     pub(crate) fn identify(path: &Path) -> Option<Self> {
-        let is_needed = |directory: &str| {
-            [
-                "/.disk",
-                "/proxmox",
-                PACKAGES_DIR,
-                crate::image::plan::CIAS_DIR,
-            ]
-            .contains(&directory)
-        };
-        let image = IsoImage::open_partially(path, &is_needed).ok()?;
+        let needed = ["/.disk", "/proxmox", PACKAGES_DIR, CIAS_DIR];
+        let image =
+            IsoImage::open_partially(path, &|directory| needed.contains(&directory)).ok()?;
         let name = product_and_release(&image)?;
-        let shown = escape_invisible(&path.display().to_string());
+        let shown = quote::shown(path);
         if is_pve_9(&image) {
             let minor: u32 = name.rsplit_once('.')?.1.parse().ok()?;
             return (minor > NEWEST_KNOWN_MINOR).then(|| Self {

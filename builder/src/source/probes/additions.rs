@@ -10,7 +10,7 @@ use cias_site::tables;
 use super::{ProbeLevel, Verdict};
 use crate::formats::iso9660::{EntryKind, IsoImage};
 use crate::image::plan;
-use crate::image::plan::{AddedFile, BootFiles, ByteRange, PACKAGES_DIR};
+use crate::image::plan::{BootFiles, ByteRange, PACKAGES_DIR};
 use crate::payload::local_debs::{LocalDeb, is_package};
 use crate::payload::{choose, node_package};
 use crate::remaster::changes;
@@ -24,8 +24,7 @@ pub(crate) fn probe_packages(image: &IsoImage, given: Vec<LocalDeb>) -> Result<V
         .count();
     ensure!(count > 0, "found no package in {PACKAGES_DIR}");
 
-    let node_package = node_package::assemble_for(image, Vec::new(), env!("CARGO_PKG_VERSION"), 0)?;
-    let ours = AddedFile::package(&node_package.file_name(), node_package.to_bytes()?);
+    let ours = node_package::file_for(image, Vec::new(), 0)?;
     let chosen = choose::choose_packages(image, given, vec![ours], &Interrupt::default())?;
 
     let added = match chosen.user_package_count {

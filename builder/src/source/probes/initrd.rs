@@ -7,6 +7,7 @@ use anyhow::{Context, Result, ensure};
 use super::{ProbeLevel, Verdict};
 use crate::formats::initrd::{self, InitrdContents, ScanDepth};
 use crate::formats::iso9660::{IsoEntry, IsoImage};
+use crate::io::output::list_or;
 
 const MAX_INITRD_BYTES: u64 = 256 << 20;
 
@@ -64,10 +65,6 @@ fn probe_media_search(scan: &InitrdContents) -> Verdict {
     } else {
         ProbeLevel::Note
     };
-    let summary = if found.is_empty() {
-        "has no known trace".into()
-    } else {
-        found.join(", ")
-    };
+    let summary = list_or(&found, "has no known trace");
     (level, format!("/init {summary}"))
 }

@@ -8,6 +8,7 @@ use anyhow::{Context, Result, ensure};
 use super::{ProbeLevel, Verdict};
 use crate::formats::iso9660::{EntryKind, IsoImage};
 use crate::io::copy::hash_bytes;
+use crate::io::output::list_or;
 
 /// The installer, and what starts it.
 const PROXINSTALL: &str = "/usr/bin/proxinstall";
@@ -217,17 +218,10 @@ pub(crate) fn probe_perl(image: &IsoImage) -> Result<Verdict> {
         .filter(|entry| entry.path.ends_with("/Gtk3.pm"))
         .map(|entry| entry.path.as_str())
         .collect();
-    let list = |items: Vec<&str>| {
-        if items.is_empty() {
-            "none".to_owned()
-        } else {
-            items.join(", ")
-        }
-    };
     let text = format!(
         "versions: {}; Gtk3.pm: {}; ours comes first by PERL5LIB",
-        list(versions),
-        list(gtk)
+        list_or(&versions, "none"),
+        list_or(&gtk, "none")
     );
     Ok((ProbeLevel::Ok, text))
 }

@@ -1,13 +1,12 @@
 //! The kernel that boots must be the one that is packaged: the stock installer makes an initramfs
 //! for `uname -r` in the new system (docs/dev/facts.md 3.6).
 
-use std::io::Read;
-
 use anyhow::{Context, Result};
 
 use super::{ProbeLevel, Verdict};
 use crate::formats::iso9660::{IsoEntry, IsoImage};
 use crate::image::plan::PACKAGES_DIR;
+use crate::io::copy::read_at_most;
 
 /// The header and the version string are in the first sectors; see Linux
 /// Documentation/x86/boot.txt.
@@ -16,11 +15,7 @@ const HEADER_BYTES: u64 = 64 << 10;
 /// Version in the header of the bzImage.
 pub(crate) fn read_version(image: &IsoImage, kernel: Option<&IsoEntry>) -> Result<String> {
     let entry = kernel.context("the kernel of the normal label is not on the image")?;
-    let mut head = Vec::new();
-    image
-        .reader(entry)?
-        .take(HEADER_BYTES)
-        .read_to_end(&mut head)
+    let head = read_at_most(image.reader(entry)?, HEADER_BYTES)
         .with_context(|| format!("reading {}", entry.path))?;
     parse_version(&head)
         .with_context(|| format!("{} has no kernel header with a version", entry.path))

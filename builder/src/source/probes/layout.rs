@@ -9,10 +9,8 @@ use crate::image::plan::PACKAGES_DIR;
 use crate::io::progress::mebibytes;
 
 pub(crate) fn probe_compression(image: &IsoImage) -> Verdict {
-    let is_file = |entry: &&IsoEntry| entry.kind == EntryKind::File;
-    let files = || image.entries().filter(is_file);
-    let total = files().count();
-    let packed = files().filter(|entry| entry.zisofs.is_some()).count();
+    let total = image.files().count();
+    let packed = image.files().filter(|entry| entry.zisofs.is_some()).count();
     let text = format!("{packed} of {total} files are zisofs and stay so");
     (ProbeLevel::Ok, text)
 }
@@ -36,7 +34,10 @@ pub(crate) fn probe_usb_boot(image: &IsoImage) -> Result<Verdict> {
 
 pub(crate) fn probe_memory(image: &IsoImage) -> Verdict {
     // All packages are copied into a tmpfs, which holds half of the memory (docs/dev/facts.md 3.5).
-    let bytes = debs(image).map(IsoEntry::size).sum::<u64>();
+    let debs = image.children(PACKAGES_DIR).filter(|entry| {
+        entry.kind == EntryKind::File && entry.name().strip_suffix(".deb").is_some()
+    });
+    let bytes = debs.map(IsoEntry::size).sum::<u64>();
     let text = format!(
         "the packages take {:.0} MiB of the installer's memory and may take half of it",
         mebibytes(bytes)
@@ -62,10 +63,4 @@ pub(crate) fn describe_identity(image: &IsoImage) -> String {
         "volume label {label:?}, kept as they are: [{}]",
         kept.join(", ")
     )
-}
-
-fn debs(image: &IsoImage) -> impl Iterator<Item = &IsoEntry> {
-    image.children(PACKAGES_DIR).filter(|entry| {
-        entry.kind == EntryKind::File && entry.name().strip_suffix(".deb").is_some()
-    })
 }

@@ -82,16 +82,11 @@ fn probe_boot_loader(
     verify::require_boot_info_table(image, boot)?;
     let menu = menu.with_context(|| format!("{} can't be read", boot.menu))?;
     let normal = menu.normal_label()?;
-    let labels: Vec<_> = menu
-        .labels
-        .iter()
-        .map(|label| label.name.as_str())
-        .collect();
     let text = format!(
         "{} with {}, labels [{}], normal label {}",
         boot.loader,
         boot.menu,
-        labels.join(", "),
+        menu.label_names(),
         normal.name
     );
     Ok((ProbeLevel::Ok, text))

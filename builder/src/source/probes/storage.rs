@@ -4,6 +4,7 @@ use anyhow::Result;
 
 use super::{ProbeFinding, ProbeLevel, Verdict};
 use crate::formats::iso9660::IsoImage;
+use crate::io::output::list_or;
 use crate::payload::shipped::{OmittedProgram, PackageSelection};
 
 /// What `build` would add with this selection, and what the cluster would then lack.
@@ -13,12 +14,7 @@ pub(crate) fn probe_selection(selection: Result<PackageSelection>) -> ProbeFindi
 }
 
 fn describe_selection(selection: &PackageSelection) -> Verdict {
-    let added = selection.shipped_names();
-    let added = if added.is_empty() {
-        "nothing".to_owned()
-    } else {
-        added.join(", ")
-    };
+    let added = list_or(&selection.shipped_names(), "nothing");
     let limitations = selection.limitations();
     let level = if limitations.is_empty() {
         ProbeLevel::Ok

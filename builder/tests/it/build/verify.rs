@@ -7,7 +7,6 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use cias_builder::commands::inspect::verify;
 use cias_builder::formats::iso9660::{BLOCK_BYTES, ByteSource, EntryKind, IsoEntry, IsoImage};
-use cias_builder::io::progress::Progress;
 use cias_host::interrupt::Interrupt;
 use cias_host::outcome::ErrorClass;
 use cias_host::testing::sweep;
@@ -23,12 +22,7 @@ fn built() -> (TestBench, Vec<u8>, IsoImage) {
 }
 
 fn audit_bytes(bytes: Vec<u8>) -> Result<verify::VerifyReport, anyhow::Error> {
-    verify::verify_source(
-        Arc::new(bytes),
-        None,
-        Progress::new(),
-        &Interrupt::default(),
-    )
+    verify::verify_source(Arc::new(bytes), None, &Interrupt::default())
 }
 
 /// The ISO with one bit flipped at offset `at` of a file's stored bytes.
@@ -274,7 +268,7 @@ fn the_image_is_read_once() {
         bytes,
         read: Arc::clone(&read),
     });
-    verify::verify_source(source, None, Progress::new(), &Interrupt::default()).unwrap();
+    verify::verify_source(source, None, &Interrupt::default()).unwrap();
     // Read twice: both directory trees, the boot loader, and the saved stock sectors.
     let kept = image.get("/cias/vendor-sectors.bin").unwrap().size() + (512 << 10);
     let most = size + usize::try_from(kept).unwrap();

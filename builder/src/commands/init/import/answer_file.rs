@@ -5,9 +5,11 @@ use std::path::Path;
 
 use anyhow::Result;
 use cias_host::outcome::ErrorClass;
-use cias_site::{document, escape_invisible};
+use cias_site::document;
 use serde::Serialize;
 use toml_edit::{DocumentMut, Item, TableLike};
+
+use crate::io::quote;
 
 const MAX_FILE_BYTES: usize = 256 << 10;
 
@@ -33,7 +35,7 @@ pub(super) struct AnswerFile {
 impl AnswerFile {
     pub(super) fn read(path: &Path) -> Result<Self> {
         let text = document::read_text(path, MAX_FILE_BYTES, REMEDY)?;
-        let shown = escape_invisible(&path.display().to_string());
+        let shown = quote::shown(path);
         let parsed = text.parse::<DocumentMut>().map_err(|error| {
             // The whole error would show the broken line, which may have the password.
             let offset = error.span().map_or(0, |span| span.start);

@@ -4,10 +4,10 @@ use anyhow::{Context, Result};
 use cias_host::outcome::ErrorClass;
 use cias_host::text;
 
+use crate::formats::UnsupportedFormat;
 use crate::formats::grub_menu::{self, AutomatedEntry, MENU_PATH};
 use crate::formats::initrd::{self, ScanDepth};
 use crate::formats::iso9660::{IsoEntry, IsoImage};
-use crate::formats::unsupported::UnsupportedFormat;
 use crate::image::plan::{self, PACKAGES_DIR};
 use crate::remaster::grub_menu::BOOT_CHECK_MODULES;
 use crate::remaster::{grub_boot, initrd_archive};
