@@ -70,12 +70,7 @@ pub fn run(args: &CustomizeArgs) -> Result<()> {
     for note in &change.notes {
         output::note(note);
     }
-    let report = CustomizeReport {
-        iso: args.iso.display().to_string(),
-        site: change.site,
-        build_id: change.build_id,
-        changed: !change.writes.is_empty(),
-    };
+    let report = change.report;
 
     let unchanged = if report.changed { "" } else { ", as before" };
     let (iso, site, build) = (&report.iso, &report.site, &report.build_id);
@@ -87,8 +82,7 @@ pub fn run(args: &CustomizeArgs) -> Result<()> {
 struct SiteChange {
     target: LockedImage,
     writes: Vec<PendingWrite>,
-    site: String,
-    build_id: String,
+    report: CustomizeReport,
     notes: Vec<String>,
 }
 
@@ -145,12 +139,17 @@ impl SiteChange {
             );
         }
 
-        let site = loaded.site.site.cluster_name;
-        Ok(Self {
-            writes: plan_writes(&image, files, current_copy)?,
-            target,
-            site,
+        let writes = plan_writes(&image, files, current_copy)?;
+        let report = CustomizeReport {
+            iso: iso.display().to_string(),
+            site: loaded.site.site.cluster_name,
             build_id,
+            changed: !writes.is_empty(),
+        };
+        Ok(Self {
+            target,
+            writes,
+            report,
             notes,
         })
     }
@@ -184,12 +183,8 @@ fn require_packages(
     if missing.is_empty() {
         return Ok(lacking.limitations());
     }
-    Err(ErrorClass::BadInput.error(format!(
-        "{} lacks {}, which this site needs; nothing was written. {}",
-        args.iso.display(),
-        missing.join(", "),
-        advice_to_build(args)
-    )))
+    let problem = format!("lacks {}, which this site needs", missing.join(", "));
+    Err(build_again_error(args, &problem))
 }
 
 /// Opens the image without reading more of its tree than is needed, so that its size does not
@@ -222,12 +217,10 @@ fn require_recent_image(args: &CustomizeArgs, builder: &str) -> Result<()> {
     if !manifest::release_of(builder).is_some_and(|release| is_too_old(&release)) {
         return Ok(());
     }
-    Err(ErrorClass::BadInput.error(format!(
-        "{} was built by {builder}, and only images of {OLDEST_RELEASE} or later can be \
-         customized; nothing was written. {}",
-        args.iso.display(),
-        advice_to_build(args)
-    )))
+    let problem = format!(
+        "was built by {builder}, and only images of {OLDEST_RELEASE} or later can be customized"
+    );
+    Err(build_again_error(args, &problem))
 }
 
 /// Can the node program on an image that `builder` made read the site file `site_toml`? `customize`
@@ -246,22 +239,23 @@ fn can_read_site(builder: &str, site_toml: &str) -> bool {
 }
 
 fn other_version_error(args: &CustomizeArgs, builder: &str) -> anyhow::Error {
-    ErrorClass::BadInput.error(format!(
-        "{} was built by another version ({builder}), whose programs may not understand this \
-         site; nothing was written. {}",
-        args.iso.display(),
-        advice_to_build(args)
-    ))
+    let problem = format!(
+        "was built by another version ({builder}), whose programs may not understand this site"
+    );
+    build_again_error(args, &problem)
 }
 
-fn advice_to_build(args: &CustomizeArgs) -> String {
-    format!(
-        "Build it again from itself: `{} build --iso {} --site {}{} --out new.iso`",
+/// The error for an image that has this `problem`, and so must be built again.
+fn build_again_error(args: &CustomizeArgs, problem: &str) -> anyhow::Error {
+    ErrorClass::BadInput.error(format!(
+        "{} {problem}; nothing was written. Build it again from itself: \
+         `{} build --iso {} --site {}{} --out new.iso`",
+        args.iso.display(),
         quote::own_command(),
         quote::path(&args.iso),
         quote::path(&args.site),
         args.secrets.as_option()
-    )
+    ))
 }
 
 /// Bytes to be written at one offset of the image.
@@ -371,15 +365,10 @@ impl LockedImage {
         }
 
         for PendingWrite { offset, bytes } in writes {
-            let length = bytes.len() as u64;
+            let length = NonZeroU64::new(bytes.len() as u64);
             // Read from the device, not from the page cache. This is only a hint, so an error does
             // no harm.
-            let _ = fadvise(
-                &self.file,
-                *offset,
-                NonZeroU64::new(length),
-                Advice::DontNeed,
-            );
+            let _ = fadvise(&self.file, *offset, length, Advice::DontNeed);
             let mut found = vec![0; bytes.len()];
             self.file
                 .read_exact_at(&mut found, *offset)
