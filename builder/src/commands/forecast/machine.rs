@@ -1,8 +1,10 @@
 //! Predicts what would happen on one server: to its disks, its NICs and its role in the cluster.
 //! Pure. The decisions are made by the same functions that the installer and the node use.
 
+use std::collections::BTreeMap;
+
 use anyhow::{Context, Result};
-use cias_machine::data_disks::{self, DataDiskPolicy, DiskVerdict};
+use cias_machine::data_disks::{self, DataDiskPolicy, DiskVerdict, PlannedDisk};
 use cias_machine::eligibility::{PINNED_PRIORITY, eligibility};
 use cias_machine::facts::disks::{Disk, DiskSignatures, SYSTEM_VOLUME_PATH};
 use cias_machine::facts::{Hardware, Nic, ServerFacts, minimum};
@@ -140,6 +142,7 @@ impl ServerForecast {
             .facts
             .clone()
             .with_nic_rules(&site.network.ports);
+        let hardware = &server_facts.hardware;
         let hardware_id = server_facts.hardware_id();
         let entry = site
             .matching_entry(&hardware_id)
@@ -170,15 +173,9 @@ impl ServerForecast {
         } else {
             entry.and_then(|entry| site.entry_identity(entry))
         };
-        let master = system.as_ref().map(|system| {
-            forecast_master(
-                site,
-                site_file,
-                &server_facts.hardware,
-                &hardware_id,
-                system,
-            )
-        });
+        let master = system
+            .as_ref()
+            .map(|system| forecast_master(site, site_file, hardware, &hardware_id, system));
         let unknown = uncertainties::list(
             rules.installer,
             survey,
@@ -189,18 +186,12 @@ impl ServerForecast {
         );
 
         let mut system_disks = system.iter().flat_map(SystemDiskForecast::of);
-        let Hardware {
-            vendor,
-            product,
-            serial,
-            ..
-        } = server_facts.hardware.clone();
         Ok(Self {
             facts,
             machine: FirmwareIdentity {
-                vendor,
-                product,
-                serial,
+                vendor: hardware.vendor.clone(),
+                product: hardware.product.clone(),
+                serial: hardware.serial.clone(),
             },
             refusal,
             disks: foreseen
@@ -231,7 +222,7 @@ fn plan_data_disks(
     site: &Site,
     survey: &Survey,
     system: &ChosenDisks,
-) -> Vec<data_disks::PlannedDisk> {
+) -> Vec<PlannedDisk> {
     // An array or volume group that no longer runs then does not protect its disks, so none counts
     // as running.
     let disks_at_boot = forecast::disks_at_boot(survey).into_iter().map(|disk| {
@@ -265,24 +256,16 @@ fn plan_data_disks(
         Vec::new(),
         Vec::new(),
     );
-    let mut items = data_disks::plan_data_disks(
-        &disks_at_boot,
-        &policy,
-        &std::collections::BTreeMap::new(),
-        &[],
-    );
-    for item in items
-        .iter_mut()
-        .filter(|item| item.verdict == DiskVerdict::Format)
-    {
-        if let Some(look) = survey.installer.inspections.get(&item.disk.name) {
+    let mut items = data_disks::plan_data_disks(&disks_at_boot, &policy, &BTreeMap::new(), &[]);
+    for item in &mut items {
+        if item.verdict == DiskVerdict::Format
+            && let Some(look) = survey.installer.inspections.get(&item.disk.name)
+        {
             item.protect_installation(look);
         }
     }
     if site.ceph.enable {
-        items
-            .iter_mut()
-            .for_each(data_disks::PlannedDisk::restrict_to_osd);
+        items.iter_mut().for_each(PlannedDisk::restrict_to_osd);
     }
     if let Some(layout) = site.disks.zfs_pool {
         data_disks::pool::choose_members(&mut items, layout);
@@ -365,7 +348,7 @@ impl DataDiskForecast {
     }
 
     /// `None` for the system disk.
-    fn of(item: &data_disks::PlannedDisk, site: &Site) -> Option<Self> {
+    fn of(item: &PlannedDisk, site: &Site) -> Option<Self> {
         let keeps_osd = site.ceph.enable && item.disk.carries_osd();
         let reason = match &item.verdict {
             DiskVerdict::System => return None,

@@ -1,32 +1,29 @@
 //! Forecasts for people: several lines for one server, or a line for each of several.
 
-use cias_host::text::write_line;
+use cias_host::text;
 
 use super::machine::{MasterForecast, NicForecast, ServerForecast};
 
 pub(crate) fn format_forecasts(machines: &[ServerForecast]) -> String {
-    match machines {
+    let lines = match machines {
         [machine] => full_report(machine),
-        machines => machines.iter().map(summary_line).collect(),
-    }
+        machines => machines.iter().flat_map(summary).collect(),
+    };
+    lines.iter().map(|line| text::line(line) + "\n").collect()
 }
 
-/// One line for a server.
-fn summary_line(machine: &ServerForecast) -> String {
-    let mut text = String::new();
+/// One line for a server, and its warnings.
+fn summary(machine: &ServerForecast) -> Vec<String> {
     let what = match (&machine.refusal, &machine.system) {
         (None, Some(system)) => {
             let data = machine.data.iter().filter(|disk| disk.is_used()).count();
-            let names: Vec<&str> = bonded_nics(machine)
-                .map(|port| port.name.as_str())
-                .collect();
+            let bonded = machine.nics.iter().filter(|port| port.unused.is_none());
+            let names: Vec<&str> = bonded.map(|port| port.name.as_str()).collect();
             let disks = if data == 1 { "disk" } else { "disks" };
             let mirror = machine
                 .second_system
                 .as_ref()
-                .map_or(String::new(), |second| {
-                    format!(", mirrored on {}", second.name)
-                });
+                .map_or_default(|second| format!(", mirrored on {}", second.name));
             format!(
                 "{}{mirror}; {data} data {disks}; bond0 of {}; {}",
                 system.name,
@@ -36,16 +33,15 @@ fn summary_line(machine: &ServerForecast) -> String {
         }
         (refusal, _) => format!("REFUSED: {}", refusal.as_deref().unwrap_or_default()),
     };
-    push_line(&mut text, format_args!("{}: {what}", machine.facts));
+    let mut lines = vec![format!("{}: {what}", machine.facts)];
     for sentence in warnings(machine) {
-        push_line(&mut text, format_args!("  warning: {sentence}"));
+        lines.push(format!("  warning: {sentence}"));
     }
-    text
+    lines
 }
 
 /// Everything that is known about a server, each line with a label.
-fn full_report(machine: &ServerForecast) -> String {
-    let mut text = String::new();
+fn full_report(machine: &ServerForecast) -> Vec<String> {
     let firmware = &machine.machine;
     let names = [&firmware.vendor, &firmware.product]
         .into_iter()
@@ -61,31 +57,26 @@ fn full_report(machine: &ServerForecast) -> String {
     } else {
         identity.join(" ")
     };
-    push_line(&mut text, format_args!("machine   {identity}"));
+    let mut lines = vec![format!("machine   {identity}")];
     for line in &machine.disks {
-        push_line(&mut text, format_args!("disk      {line}"));
+        lines.push(format!("disk      {line}"));
     }
 
     if let Some(refusal) = &machine.refusal {
-        push_line(&mut text, format_args!("REFUSED   {refusal}"));
+        lines.push(format!("REFUSED   {refusal}"));
     }
     for system in machine.system.iter().chain(&machine.second_system) {
+        let name = &system.name;
         let holds = system
             .holds
             .as_ref()
-            .map_or(String::new(), |what| format!(", which holds {what}"));
-        push_line(
-            &mut text,
-            format_args!("system    ALL DATA ON {}{holds} WOULD BE LOST", system.name),
-        );
+            .map_or_default(|what| format!(", which holds {what}"));
+        lines.push(format!("system    ALL DATA ON {name}{holds} WOULD BE LOST"));
     }
-    if let Some(system) = &machine.system {
-        for group in &system.groups {
-            push_line(
-                &mut text,
-                format_args!("system    its volume group {group} would be stopped"),
-            );
-        }
+    for group in machine.system.iter().flat_map(|system| &system.groups) {
+        lines.push(format!(
+            "system    its volume group {group} would be stopped"
+        ));
     }
 
     for disk in &machine.data {
@@ -97,58 +88,40 @@ fn full_report(machine: &ServerForecast) -> String {
             (None, _) if disk.formatted => "erased, and put into the ZFS pool".to_owned(),
             (None, reason) => format!("left alone, {}", reason.as_deref().unwrap_or_default()),
         };
-        push_line(&mut text, format_args!("data      {}: {fate}", disk.name));
+        lines.push(format!("data      {}: {fate}", disk.name));
     }
 
     for port in &machine.nics {
-        let NicForecast {
-            name,
-            mac,
-            driver,
-            unused,
-            probed,
-        } = port;
-        let driver = driver
+        let NicForecast { name, mac, .. } = port;
+        let driver = port
+            .driver
             .as_ref()
-            .map_or(String::new(), |driver| format!(", {driver}"));
-        let fate = match unused {
+            .map_or_default(|driver| format!(", {driver}"));
+        let fate = match &port.unused {
             Some(why) => format!("not used, {why}"),
-            None if *probed => "in bond0 if it reaches the LAN".to_owned(),
+            None if port.probed => "in bond0 if it reaches the LAN".to_owned(),
             None => "in bond0".to_owned(),
         };
-        push_line(
-            &mut text,
-            format_args!("port      {name}, {mac}{driver}: {fate}"),
-        );
+        lines.push(format!("port      {name}, {mac}{driver}: {fate}"));
     }
     for sentence in warnings(machine) {
-        push_line(&mut text, format_args!("warning   {sentence}"));
+        lines.push(format!("warning   {sentence}"));
     }
 
-    push_line(
-        &mut text,
-        format_args!("node      {}", describe_identity(machine)),
-    );
+    lines.push(format!("node      {}", describe_identity(machine)));
     if let Some(master) = &machine.master {
-        push_line(
-            &mut text,
-            format_args!("Master    {}", describe_master_chances(master)),
-        );
+        lines.push(format!("Master    {}", describe_master_chances(master)));
     }
 
     for sentence in &machine.unknown {
-        push_line(&mut text, format_args!("unknown   {sentence}"));
+        lines.push(format!("unknown   {sentence}"));
     }
-    text
+    lines
 }
 
 fn warnings(machine: &ServerForecast) -> impl Iterator<Item = &String> {
     let about_ceph = machine.ceph.iter().flat_map(|ceph| &ceph.warnings);
     machine.unmatched_ports.iter().chain(about_ceph)
-}
-
-fn bonded_nics(machine: &ServerForecast) -> impl Iterator<Item = &NicForecast> {
-    machine.nics.iter().filter(|port| port.unused.is_none())
 }
 
 fn describe_identity(machine: &ServerForecast) -> String {
@@ -160,24 +133,14 @@ fn describe_identity(machine: &ServerForecast) -> String {
 }
 
 fn describe_master_chances(master: &MasterForecast) -> String {
-    let identity = || format!("{} at {}", master.identity.fqdn, master.identity.address);
-    match master {
-        MasterForecast { pinned: true, .. } => "yes, role.founder names it".to_owned(),
-        MasterForecast {
-            possible: true,
-            priority,
-            ..
-        } => {
-            format!(
-                "if the servers elect it, with priority {priority}; then it is {}",
-                identity()
-            )
-        }
-        MasterForecast { obstacles, .. } => format!("no: {}", obstacles.join("; ")),
+    if master.pinned {
+        "yes, role.founder names it".to_owned()
+    } else if master.possible {
+        format!(
+            "if the servers elect it, with priority {}; then it is {} at {}",
+            master.priority, master.identity.fqdn, master.identity.address
+        )
+    } else {
+        format!("no: {}", master.obstacles.join("; "))
     }
-}
-
-fn push_line(text: &mut String, line: std::fmt::Arguments) {
-    // Writing to a string cannot fail.
-    let _ = write_line(text, line);
 }
