@@ -11,13 +11,13 @@ use cias_platform::installer;
 use cias_site::ceph::CephRelease;
 use cias_site::tables::KnownNames;
 use cias_site::{Network, ProxmoxConfig, ProxmoxVersion, SystemFilesystem, values};
+use toml_edit::Value;
 
 use super::admin_networks;
 use super::args::InitArgs;
 use super::automatic::AutomaticAnswers;
 use super::dialogue::Dialogue;
 use super::disk::{self, SystemDiskRule};
-use super::founder::PinnedFounder;
 use super::gateway::GatewayAnswers;
 use super::import::ImportedKey;
 use super::login_keys;
@@ -48,11 +48,6 @@ const GATEWAY_QUESTION: InitQuestion = InitQuestion {
     option: "--gateway",
     prompt: "The servers' gateway with the prefix of its network, such as 192.168.1.1/24",
     default: Some(network::DEFAULT_GATEWAY),
-};
-const SYSTEM_DISK_QUESTION: InitQuestion = InitQuestion {
-    option: "--system-disk",
-    prompt: disk::DISK_PROMPT,
-    default: Some(disk::DEFAULT_RULE),
 };
 const TIMEZONE_QUESTION: InitQuestion = InitQuestion {
     option: "--timezone",
@@ -90,7 +85,8 @@ pub(crate) struct SiteAnswers {
     pub(crate) repository: Option<String>,
     pub(crate) timezone: String,
     pub(crate) keyboard: String,
-    pub(crate) founder: Option<PinnedFounder>,
+    /// The line of the site file that names the founder.
+    pub(crate) founder: Option<String>,
     pub(crate) accepts_eula: bool,
     pub(crate) gateway: Option<GatewayAnswers>,
     pub(crate) admin_networks: Vec<Network>,
@@ -140,11 +136,11 @@ fn resolve_all(
     version: Option<ProxmoxVersion>,
 ) -> Result<SiteAnswers> {
     let founder = match &args.founder {
-        Some(text) => Some(parse_option("--founder", text, PinnedFounder::parse)?),
+        Some(text) => Some(parse_option("--founder", text, parse_founder)?),
         None => None,
     };
 
-    let hash = questions
+    let root_hash = questions
         .password_hash("Root's password for all nodes: ", hashes.root.clone())?
         .unwrap_or_default();
     let ssh_keys = resolve_ssh_keys(questions, args, &imported, target)?;
@@ -153,9 +149,11 @@ fn resolve_all(
     } else {
         String::new()
     };
-    let domain = questions.answer(&DOMAIN_QUESTION, args.domain.as_deref(), |text| {
-        parse_domain(text, target)
-    })?;
+    let domain = questions.answer(
+        &DOMAIN_QUESTION,
+        args.domain.as_deref(),
+        domain_parser(target),
+    )?;
     let mut addresses = resolve_network(questions, args)?;
     let cluster_names = args.names.resolve(questions, &mut addresses)?;
     let (filesystem, system_disk) = resolve_system_disk(questions, args, target)?;
@@ -182,7 +180,7 @@ fn resolve_all(
     Ok(SiteAnswers {
         domain,
         mail,
-        root_hash: hash,
+        root_hash,
         ssh_keys,
         version,
         addresses,
@@ -267,7 +265,7 @@ fn resolve_locale(
 }
 
 /// Only the installer that takes an answer file accepts an address such as `root@pve`.
-fn mail_parser(target: &SiteTarget) -> fn(&str) -> Result<String, String> {
+fn mail_parser(target: &SiteTarget) -> TextParser {
     if installer::of(target.family.platform()).takes_answer_file() {
         values::mail_or_local
     } else {
@@ -276,12 +274,22 @@ fn mail_parser(target: &SiteTarget) -> fn(&str) -> Result<String, String> {
 }
 
 /// Only the installer that takes an answer file accepts a domain of one label.
-fn parse_domain(text: &str, target: &SiteTarget) -> Result<String, String> {
+fn domain_parser(target: &SiteTarget) -> TextParser {
     if installer::of(target.family.platform()).takes_answer_file() {
-        values::node_domain(text)
+        values::node_domain
     } else {
-        values::domain(text)
+        values::domain
     }
+}
+
+/// Parses the value of `--founder` into its line of the site file. The error says what is wanted.
+fn parse_founder(text: &str) -> Result<String, String> {
+    let (key, value) = match text.split_once('=') {
+        Some(("mac", address)) => ("mac", values::mac(address)?),
+        Some(("serial", number)) => ("serial", values::serial(number)?),
+        _ => return Err("mac=ADDRESS or serial=NUMBER".to_owned()),
+    };
+    Ok(format!("founder.{key} = {}", Value::from(value)))
 }
 
 /// Only Proxmox VE 9 has a choice of file systems.
@@ -292,25 +300,17 @@ fn resolve_system_disk(
 ) -> Result<(SystemFilesystem, SystemDiskRule)> {
     let version = target.family.platform().site_version();
     let filesystem = if version == ProxmoxVersion::Pve9 {
+        let parse = |text: &str| disk::parse_filesystem(text, version);
         questions.answer(
             &disk::FILESYSTEM_QUESTION,
             args.filesystem.as_deref(),
-            |text| disk::parse_filesystem(text, version),
+            parse,
         )?
     } else {
         SystemFilesystem::Ext4
     };
 
-    let given = args.system_disk.as_deref();
-    let rule = if filesystem.is_mirror() {
-        questions.answer(
-            &disk::MIRROR_QUESTION,
-            given,
-            SystemDiskRule::parse_for_mirror,
-        )?
-    } else {
-        questions.answer(&SYSTEM_DISK_QUESTION, given, SystemDiskRule::parse)?
-    };
+    let rule = SystemDiskRule::resolve(questions, args.system_disk.as_deref(), filesystem)?;
     Ok((filesystem, rule))
 }
 
@@ -389,14 +389,14 @@ fn validate_options(args: &InitArgs, target: &SiteTarget) -> Result<()> {
     let names = &target.names;
     MAIL_QUESTION.validate(args.mail.as_deref(), mail_parser(target))?;
     login_keys::resolve(&Prompter::Unattended, args.ssh_key.as_deref(), target)?;
-    DOMAIN_QUESTION.validate(args.domain.as_deref(), |text| parse_domain(text, target))?;
+    DOMAIN_QUESTION.validate(args.domain.as_deref(), domain_parser(target))?;
     GATEWAY_QUESTION.validate(args.gateway.as_deref(), SiteAddresses::for_gateway)?;
     let filesystem = Prompter::Unattended.answer(
         &disk::FILESYSTEM_QUESTION,
         args.filesystem.as_deref(),
         |text| disk::parse_filesystem(text, target.family.platform().site_version()),
     )?;
-    SYSTEM_DISK_QUESTION.validate(args.system_disk.as_deref(), |text| {
+    disk::DISK_QUESTION.validate(args.system_disk.as_deref(), |text| {
         if filesystem.is_mirror() {
             SystemDiskRule::parse_for_mirror(text)
         } else {
@@ -418,25 +418,16 @@ fn validate_options(args: &InitArgs, target: &SiteTarget) -> Result<()> {
 
 /// The password hashes from the options, or from the files that the options name.
 pub(crate) fn password_hashes(args: &InitArgs) -> Result<PasswordHashes> {
+    let parse = values::root_password_hash;
     let root = match (&args.password_hash, &args.password_hash_file) {
-        (Some(hash), _) => Some(validate_hash(
-            "--password-hash",
-            hash,
-            values::root_password_hash,
-        )?),
-        (None, Some(path)) => Some(read_hash(
-            "--password-hash-file",
-            path,
-            values::root_password_hash,
-        )?),
+        (Some(hash), _) => Some(validate_hash("--password-hash", hash, parse)?),
+        (None, Some(path)) => Some(read_hash("--password-hash-file", path, parse)?),
         (None, None) => None,
     };
+
+    let parse = values::password_hash;
     let gateway_admin = match &args.gateway_vm.admin_hash_file {
-        Some(path) => Some(read_hash(
-            "--gateway-vm-password-hash-file",
-            path,
-            values::password_hash,
-        )?),
+        Some(path) => Some(read_hash("--gateway-vm-password-hash-file", path, parse)?),
         None => None,
     };
     Ok(PasswordHashes {
@@ -445,9 +436,9 @@ pub(crate) fn password_hashes(args: &InitArgs) -> Result<PasswordHashes> {
     })
 }
 
-type HashParser = fn(&str) -> Result<String, String>;
+type TextParser = fn(&str) -> Result<String, String>;
 
-fn validate_hash(option: &str, text: &str, parse: HashParser) -> Result<String> {
+fn validate_hash(option: &str, text: &str, parse: TextParser) -> Result<String> {
     parse(text.trim()).map_err(|wanted| {
         // The text may be the password itself, so it must not be shown.
         ErrorClass::BadInput.error(format!(
@@ -457,7 +448,7 @@ fn validate_hash(option: &str, text: &str, parse: HashParser) -> Result<String> 
 }
 
 /// The hash in a file, a pipe, or standard input for `-`.
-fn read_hash(option: &str, path: &Path, parse: HashParser) -> Result<String> {
+fn read_hash(option: &str, path: &Path, parse: TextParser) -> Result<String> {
     let mut text = String::new();
     let read = if path == Path::new("-") {
         std::io::stdin()

@@ -10,11 +10,14 @@ use super::template::set_in_section;
 /// but `serial` and `wwn`, it takes a disk with data and no operating system only with consent.
 pub(crate) const DEFAULT_RULE: &str = "smallest";
 
-/// The question, without its default.
-pub(crate) const DISK_PROMPT: &str = "\
+pub(crate) const DISK_QUESTION: InitQuestion = InitQuestion {
+    option: "--system-disk",
+    prompt: "\
 Each server erases one disk for its system; an operating system on that disk is lost.
 Which disk? smallest, largest, first, only (stop if there are several), /dev/sdX,
-model=PATTERN, serial=NUMBER or wwn=NAME";
+model=PATTERN, serial=NUMBER or wwn=NAME",
+    default: Some(DEFAULT_RULE),
+};
 
 pub(crate) const ERASE_DATA_QUESTION: InitQuestion = InitQuestion {
     option: "--erase-data",
@@ -39,7 +42,7 @@ Which file system?",
     default: Some("ext4"),
 };
 
-pub(crate) const MIRROR_QUESTION: InitQuestion = InitQuestion {
+const MIRROR_QUESTION: InitQuestion = InitQuestion {
     option: "--system-disk",
     prompt: "\
 Each server erases two disks for its system; an operating system on them is lost.
@@ -74,8 +77,26 @@ pub(crate) enum SystemDiskRule {
 }
 
 impl SystemDiskRule {
+    /// The rule that is `given` or chosen for a system on `filesystem`.
+    pub(crate) fn resolve(
+        questions: &Prompter,
+        given: Option<&str>,
+        filesystem: SystemFilesystem,
+    ) -> Result<Self> {
+        if filesystem.is_mirror() {
+            questions.answer(&MIRROR_QUESTION, given, Self::parse_for_mirror)
+        } else {
+            questions.answer(&DISK_QUESTION, given, Self::parse)
+        }
+    }
+
     /// Parses an answer or the value of `--system-disk`. The error says what is wanted.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
+        Self::parse_or(text, VALID_RULES)
+    }
+
+    /// `valid_rules` is the error for a text that is no kind of rule.
+    fn parse_or(text: &str, valid_rules: &str) -> Result<Self, String> {
         let (key, value) = match text.split_once('=') {
             None if text == "only" => return Ok(Self::Only),
             None if ["smallest", "largest", "first"].contains(&text) => ("pick", text.to_owned()),
@@ -90,7 +111,7 @@ impl SystemDiskRule {
                 ("serial", values::single_line(number)?)
             }
             Some(("wwn", name)) => ("wwn", values::world_wide_name(name)?),
-            _ => return Err(VALID_RULES.to_owned()),
+            _ => return Err(valid_rules.to_owned()),
         };
         Ok(Self::Filter(key, value))
     }
@@ -98,12 +119,8 @@ impl SystemDiskRule {
     /// As [`Self::parse`], for a rule that must leave two disks.
     pub(crate) fn parse_for_mirror(text: &str) -> Result<Self, String> {
         let wanted = || "two different disks, such as /dev/sda,/dev/sdb or serial=A1,B2".to_owned();
-        let parse = |text: &str| {
-            Self::parse(text).map_err(|error| match error.as_str() {
-                VALID_RULES => format!("a rule such as smallest or model=PATTERN, or {}", wanted()),
-                _ => error,
-            })
-        };
+        let valid_rules = format!("a rule such as smallest or model=PATTERN, or {}", wanted());
+        let parse = |text: &str| Self::parse_or(text, &valid_rules);
         let Some((first, second)) = text.split_once(',').filter(|_| !text.starts_with("model="))
         else {
             return match parse(text)? {

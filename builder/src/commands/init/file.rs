@@ -8,7 +8,7 @@ use super::admin_networks;
 use super::answers::SiteAnswers;
 use super::gateway::GatewayAnswers;
 use super::keys;
-use super::template::{fill_template, set_in_section, set_unless_default, shorten};
+use super::template::{fill_template, replace_line, set_in_section, set_unless_default, shorten};
 
 /// How to treat a file with secrets.
 const SECRETS_WARNING: &str =
@@ -27,6 +27,7 @@ pub(crate) fn render(
     let key = keys::generate_site_key()?;
     let vrrp = keys::generate_vrrp_password()?;
 
+    let gateway_password = given.gateway.as_ref().and_then(GatewayAnswers::secret_line);
     let secrets = fill_template(
         include_str!("../../../../overlay/templates/secrets.toml"),
         &[
@@ -36,14 +37,7 @@ pub(crate) fn render(
             ("enrol_host_key", &host.private),
             ("enrol_host_key_public", &host.public),
             ("vrrp_password", &vrrp),
-            (
-                "gateway_password",
-                &given
-                    .gateway
-                    .as_ref()
-                    .and_then(GatewayAnswers::secret_line)
-                    .unwrap_or_default(),
-            ),
+            ("gateway_password", &gateway_password.unwrap_or_default()),
         ],
     );
 
@@ -63,7 +57,7 @@ pub(crate) fn render(
 
         // Last, because a model or a serial number may look like a placeholder.
         if let Some(founder) = &given.founder {
-            site = founder.apply_to(&site);
+            site = replace_line(&site, "#~ founder.serial = ", founder);
         }
         site = given.system_disk.apply_to(&site);
         if let Some(ceph) = given.ceph {
@@ -104,16 +98,9 @@ fn site_template(given: &SiteAnswers) -> String {
     let mut site = given
         .addresses
         .apply_to(include_str!("../../../../overlay/templates/site.toml"));
-    site = set_unless_default(
-        &site,
-        "timezone",
-        &format!("timezone = \"{}\"", given.timezone),
-    );
-    site = set_unless_default(
-        &site,
-        "keyboard",
-        &format!("keyboard = \"{}\"", given.keyboard),
-    );
+    for (key, value) in [("timezone", &given.timezone), ("keyboard", &given.keyboard)] {
+        site = set_unless_default(&site, key, &format!("{key} = \"{value}\""));
+    }
     if let Some(version) = given.version {
         site = set_in_section(&site, "proxmox", "version", version.number());
     }

@@ -1,6 +1,7 @@
 //! The options and questions about the gateway VM, and what their answers change in a new site
 //! file.
 
+use std::fmt::Display;
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
 
@@ -245,32 +246,26 @@ fn parse_free_address(
 }
 
 impl GatewayAnswers {
-    pub(crate) fn wan_network(&self) -> Network {
-        self.nodes_address.network
-    }
-
     /// Replaces the examples in the site file `site` with the answers.
     pub(crate) fn apply_to(&self, site: &str) -> String {
+        let quoted = |value: &dyn Display| format!("\"{value}\"");
         let mut values = vec![
-            ("kind", format!("\"{}\"", self.kind)),
+            ("kind", quoted(&self.kind)),
+            ("proxmox_address", quoted(&self.nodes_address.address)),
             (
-                "proxmox_address",
-                format!("\"{}\"", self.nodes_address.address),
+                "vm_addresses",
+                format!("[{}]", quoted(&self.guests_address)),
             ),
-            ("vm_addresses", format!("[\"{}\"]", self.guests_address)),
-            (
-                "netmask",
-                format!("\"{}\"", self.nodes_address.network.mask()),
-            ),
-            ("gateway", format!("\"{}\"", self.router)),
+            ("netmask", quoted(&self.nodes_address.network.mask())),
+            ("gateway", quoted(&self.router)),
         ];
         if let Some(nas) = self.nas_address {
-            values.push(("nas_address", format!("\"{nas}\"")));
+            values.push(("nas_address", quoted(&nas)));
         }
         if let Some(master) = self.master_address {
-            let prefix = self.wan_network().prefix;
+            let prefix = self.nodes_address.network.prefix;
             values.push(("wan_address", format!("\"{master}/{prefix}\"")));
-            values.push(("wan_gateway", format!("\"{}\"", self.router)));
+            values.push(("wan_gateway", quoted(&self.router)));
         }
 
         let line = |line: &str| match values

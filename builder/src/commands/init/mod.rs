@@ -16,7 +16,6 @@ mod automatic;
 mod dialogue;
 mod disk;
 mod file;
-mod founder;
 mod gateway;
 mod import;
 mod keys;
@@ -92,10 +91,8 @@ pub fn run(args: &mut InitArgs) -> Result<()> {
         return Err(unfinished_site_error(args, &given, &findings));
     }
 
-    if given
-        .gateway
-        .as_ref()
-        .is_some_and(|gateway| gateway.secret_line().is_none())
+    if let Some(gateway) = &given.gateway
+        && gateway.secret_line().is_none()
     {
         log::warn!("without --gateway-vm-password-hash-file, {NO_GATEWAY_PASSWORD}");
     }
@@ -112,25 +109,15 @@ pub fn run(args: &mut InitArgs) -> Result<()> {
 
 /// What the site is made for, and its `proxmox.version`. An assumed version is not recorded.
 fn choose_target(args: &InitArgs) -> Result<(SiteTarget, Option<ProxmoxVersion>)> {
-    let wants_zfs = args
-        .filesystem
-        .as_ref()
-        .is_some_and(|it| it.starts_with("zfs"));
+    let filesystem = args.filesystem.as_deref().unwrap_or_default();
+    let shared_storage = args.shared_storage.as_deref().unwrap_or_default();
+    let needs_pve9 = filesystem.starts_with("zfs") || storage::NEED_PVE9.contains(&shared_storage);
     let target = if let Some(iso) = &args.iso {
         SiteTarget::of(&IsoImage::open(iso)?, iso)?
     } else if let Some(text) = &args.proxmox_version {
-        SiteTarget::of_version(questions::parse_option(
-            "--proxmox-version",
-            text,
-            ProxmoxVersion::parse,
-        )?)
-    } else if args.from.is_some()
-        || wants_zfs
-        || args
-            .shared_storage
-            .as_deref()
-            .is_some_and(|kind| storage::NEED_PVE9.contains(&kind))
-    {
+        let version = questions::parse_option("--proxmox-version", text, ProxmoxVersion::parse)?;
+        SiteTarget::of_version(version)
+    } else if args.from.is_some() || needs_pve9 {
         SiteTarget::of_version(ProxmoxVersion::Pve9)
     } else {
         output::note(

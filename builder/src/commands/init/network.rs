@@ -57,19 +57,14 @@ impl SiteAddresses {
             lan.prefix < DEFAULT_NODE_NETWORK.prefix && lan.overlaps(&DEFAULT_NODE_NETWORK);
         let gateway_is_in_the_way = DEFAULT_NODE_NETWORK.contains(gateway.address)
             || NasConfig::NETWORK.contains(gateway.address);
-        if includes_default_range && !gateway_is_in_the_way {
-            return Ok(Self {
-                gateway,
-                servers: None,
-                chosen: None,
-            });
+        let mut servers = None;
+        if !includes_default_range || gateway_is_in_the_way {
+            let wanted = "a network with room for servers: a prefix of 8 to 29";
+            servers = Some(ServerAddresses::near_gateway(&gateway).ok_or(wanted)?);
         }
-
-        let servers = ServerAddresses::near_gateway(&gateway)
-            .ok_or("a network with room for servers: a prefix of 8 to 29")?;
         Ok(Self {
             gateway,
-            servers: Some(servers),
+            servers,
             chosen: None,
         })
     }
@@ -139,10 +134,8 @@ impl SiteAddresses {
     /// Puts the addresses into `site`, a site file in which the default addresses are comments.
     pub(crate) fn apply_to(&self, site: &str) -> String {
         let mut site = site.to_owned();
-        let InterfaceAddress {
-            address,
-            network: lan,
-        } = self.gateway;
+        let address = self.router();
+        let lan = self.lan();
         let mut lines = vec![
             ("lan", format!("lan = \"{}/{}\"", lan.base, lan.prefix)),
             ("gateway", format!("gateway = \"{address}\"")),
@@ -161,16 +154,14 @@ impl SiteAddresses {
                 &site,
                 &["# The founder's ", "# founder = ", "# positions = "],
             );
-        } else if let Some(ServerAddresses {
-            vip: master,
-            founder,
-            row,
-            positions: (first, last),
-        }) = &self.servers
-        {
+        } else if let Some(servers) = &self.servers {
+            let ServerAddresses {
+                vip, founder, row, ..
+            } = servers;
+            let (first, last) = servers.positions;
             let [a, b, _, _] = founder.octets();
             lines.extend([
-                ("vip", format!("vip = \"{master}\"")),
+                ("vip", format!("vip = \"{vip}\"")),
                 ("founder", format!("founder = \"{founder}\"")),
                 ("rows", format!("rows = \"{row}..{row}\"")),
                 ("positions", format!("positions = \"{first}..{last}\"")),

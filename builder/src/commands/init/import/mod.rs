@@ -21,6 +21,8 @@ use crate::source::site_fit::SiteTarget;
 /// The shortest password that both Proxmox's installer and `init` accept.
 const MIN_PASSWORD_BYTES: usize = 8;
 
+const OTHER_FILESYSTEM: &str = "the site's file system has no such setting";
+
 /// What to do about a key that a site lacks, by the start of the key.
 const ADVICE: [(&str, &str); 9] = [
     ("global.fqdn.", "the names come from --names"),
@@ -36,18 +38,9 @@ const ADVICE: [(&str, &str); 9] = [
         "disk-setup.filter.",
         "[install.disk] has no such filter, so ANOTHER DISK may be erased: check with `match`",
     ),
-    (
-        "disk-setup.lvm.",
-        "the site's file system has no such setting",
-    ),
-    (
-        "disk-setup.zfs.",
-        "the site's file system has no such setting",
-    ),
-    (
-        "disk-setup.btrfs.",
-        "the site's file system has no such setting",
-    ),
+    ("disk-setup.lvm.", OTHER_FILESYSTEM),
+    ("disk-setup.zfs.", OTHER_FILESYSTEM),
+    ("disk-setup.btrfs.", OTHER_FILESYSTEM),
     (
         "first-boot.",
         "save the script beside the site file, and name it in a [[hook]]",
