@@ -1,6 +1,5 @@
 //! `cias-builder inspect`: probes an ISO, verifies a built one, or prints the site on it.
 
-mod hook_files;
 pub mod verify;
 use std::mem;
 use std::path::{Path, PathBuf};
@@ -13,12 +12,11 @@ use cias_site::{Site, redact, region};
 use clap::Args;
 use serde::Serialize;
 
-use self::hook_files::HookFile;
 use crate::formats::checksum;
 use crate::formats::iso9660::IsoImage;
 use crate::image::{plan, site_files};
-use crate::io::output;
 use crate::io::progress::Progress;
+use crate::io::{copy, output};
 use crate::payload::local_debs;
 use crate::payload::shipped::{OmittedProgram, PackageSelection};
 use crate::source::family::{IsoFamily, OtherVersionIso};
@@ -178,6 +176,35 @@ pub(crate) struct SiteReport {
     pub(crate) site_toml: String,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) hook_files: Vec<HookFile>,
+}
+
+/// A hook's file on an image. `inspect --site` hides its content like a secret.
+#[derive(Debug, Serialize)]
+pub(crate) struct HookFile {
+    hook: String,
+    path: String,
+    sha256: String,
+}
+
+impl HookFile {
+    fn all_of(site: &Site) -> Vec<Self> {
+        let mut files = Vec::new();
+        for hook in &site.hooks {
+            for path in hook.paths() {
+                files.extend(hook.embedded.get(path).map(|bytes| Self {
+                    hook: hook.name.clone(),
+                    path: path.clone(),
+                    sha256: copy::hash_bytes(bytes),
+                }));
+            }
+        }
+        files
+    }
+
+    /// A comment, so that the printed site stays TOML.
+    fn to_comment(&self) -> String {
+        format!("# hook {}: {}  {}\n", self.hook, self.sha256, self.path)
+    }
 }
 
 /// Reads the site on the image at `path`.

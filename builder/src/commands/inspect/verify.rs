@@ -82,18 +82,13 @@ pub fn verify_source(
     let is_description_damaged = findings
         .iter()
         .any(|(path, _)| path == manifest::STOCK_SECTORS_PATH || path == crc_table::CRC_TABLE_PATH);
-    let (originals, stock_files) = if is_description_damaged {
-        (0, 0)
-    } else {
-        check_stock_files(
-            &built,
-            &plan,
-            &manifest,
-            &mut findings,
-            interrupt,
-            &mut phase,
-        )?
-    };
+    if is_description_damaged {
+        phase.finish();
+        return Err(damage_error(&findings));
+    }
+
+    let (stock, damage) = check_stock_files(&built, &plan, &manifest, interrupt, &mut phase)?;
+    findings.extend(damage);
     phase.finish();
 
     if !findings.is_empty() {
@@ -104,8 +99,8 @@ pub fn verify_source(
         builder: manifest.builder,
         source_sha256: manifest.source.sha256,
         added: plan.added.len(),
-        stock_entries: originals,
-        stock_files,
+        stock_entries: stock.entries().count(),
+        stock_files: stock.files().count(),
     })
 }
 
@@ -113,17 +108,10 @@ pub fn verify_source(
 type Damage = (String, String);
 
 fn damage_error(findings: &[Damage]) -> anyhow::Error {
-    let mut named: Vec<&str> = findings
-        .iter()
-        .take(MAX_LISTED_FINDINGS)
-        .map(|(_, what)| what.as_str())
-        .collect();
-    let more = format!(
-        "{} more",
-        findings.len().saturating_sub(MAX_LISTED_FINDINGS)
-    );
+    let listed = findings.iter().take(MAX_LISTED_FINDINGS);
+    let mut named: Vec<String> = listed.map(|(_, what)| what.clone()).collect();
     if findings.len() > MAX_LISTED_FINDINGS {
-        named.push(&more);
+        named.push(format!("{} more", findings.len() - MAX_LISTED_FINDINGS));
     }
 
     ErrorClass::BadInput.error(format!(
@@ -212,22 +200,22 @@ fn check_added_files(
     Ok(findings)
 }
 
-/// Compares the stock files and the boot loader with the stock ISO. Returns how many entries
-/// the stock ISO has, and how many of those are files.
+/// Compares the stock files and the boot loader with the stock ISO. Returns that ISO, and the
+/// findings.
 fn check_stock_files(
     built: &IsoImage,
     plan: &BuildPlan,
     manifest: &Manifest,
-    findings: &mut Vec<Damage>,
     interrupt: &Interrupt,
     phase: &mut ProgressPhase,
-) -> Result<(usize, usize)> {
+) -> Result<(IsoImage, Vec<Damage>)> {
     let stock_view = StockView::inside(built, manifest)?;
     let stock = IsoImage::from_source(Box::new(stock_view.clone()))?;
 
     let mut crcs = CrcTable::new(crc_table::data_ranges(&stock)?);
     let mut stream = StoredBytes::all_of(&stock_view);
     let found = copy::hash_and_scan(&mut stream, |bytes| crcs.update(bytes), interrupt, phase)?;
+    let mut findings = Vec::new();
     if found != manifest.source.sha256 {
         let table = built.require(crc_table::CRC_TABLE_PATH)?;
         let table = built.read(table, manifest::MAX_RESTORE_DATA_BYTES)?;
@@ -237,10 +225,8 @@ fn check_stock_files(
             findings.push(changed_file(moved.map_or(path, |moved| &moved.to)));
         }
         if names.is_empty() {
-            findings.push((
-                String::new(),
-                "bytes between the stock files were changed".to_owned(),
-            ));
+            let what = "bytes between the stock files were changed";
+            findings.push((String::new(), what.to_owned()));
         }
     }
 
@@ -255,6 +241,5 @@ fn check_stock_files(
         }
     }
 
-    let file_count = stock.files().count();
-    Ok((stock.entries().count(), file_count))
+    Ok((stock, findings))
 }
