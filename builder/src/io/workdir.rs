@@ -13,7 +13,7 @@ use rustix::fs::{CWD, RenameFlags};
 use rustix::io::Errno;
 use tempfile::TempDir;
 
-use crate::io::{quote, stdout_image};
+use crate::io::{quote, runner, stdout_image};
 
 /// Messages that mean a full disk. Sources: glibc, errno(3); xorriso, before it begins to write.
 const DISK_FULL_MESSAGES: [&str; 3] = [
@@ -129,11 +129,7 @@ pub(crate) fn with_workdir<T>(
         });
     }
 
-    if result.is_err() {
-        // After Ctrl-C, report the interruption: it caused the error.
-        interrupt.check()?;
-    }
-    result
+    runner::blame_interruption(result, interrupt)
 }
 
 #[derive(Debug)]

@@ -6,8 +6,8 @@ use cias_site::ceph::CephRelease;
 use clap::builder::PossibleValuesParser;
 use clap::{Args, Subcommand};
 
-use super::shipped::StorageArgs;
 use crate::payload::profile;
+use crate::payload::shipped::MirrorArgs;
 
 /// Arguments of `packages`.
 #[derive(Debug, Args)]
@@ -123,6 +123,20 @@ pub struct FetchArgs {
     /// Remove other packages from the directory
     #[arg(long)]
     pub force: bool,
+    /// Print the result as JSON
+    #[arg(long)]
+    pub json: bool,
+}
+
+/// Arguments of `packages storage`.
+#[derive(Debug, Args)]
+pub struct StorageArgs {
+    /// The directory for the packages; it is created if it does not exist
+    #[arg(long, value_name = "DIR", default_value = "storage")]
+    pub out: PathBuf,
+    /// Where the sources come from.
+    #[command(flatten)]
+    pub mirror: MirrorArgs,
     /// Print the result as JSON
     #[arg(long)]
     pub json: bool,

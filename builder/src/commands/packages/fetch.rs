@@ -51,12 +51,7 @@ pub fn fetch(
     progress: Progress,
     interrupt: &Interrupt,
 ) -> Result<FetchReport> {
-    let result = fetch_locked(request, progress, interrupt);
-    if result.is_err() {
-        // After Ctrl-C, report the interruption: it caused the error.
-        interrupt.check()?;
-    }
-    result
+    runner::blame_interruption(fetch_locked(request, progress, interrupt), interrupt)
 }
 
 fn fetch_locked(

@@ -9,11 +9,12 @@ pub mod fetch;
 pub mod index;
 pub mod init;
 pub mod resolve;
-pub mod shipped;
 
-use anyhow::Result;
-use args::{PackagesArgs, PackagesCommand};
+use anyhow::{Context, Result};
+use args::{PackagesArgs, PackagesCommand, StorageArgs};
+use cias_host::files;
 use cias_host::interrupt::Interrupt;
+use serde_json::json;
 
 use crate::formats::iso9660::IsoImage;
 use crate::image::plan::AddedFile;
@@ -22,7 +23,7 @@ use crate::io::progress::Progress;
 use crate::payload::base_system::BaseSystem;
 use crate::payload::local_debs::LocalDeb;
 use crate::payload::mirrors;
-use crate::payload::shipped::{MirrorArgs, PackageSelection, obtain_packages};
+use crate::payload::shipped::{MirrorArgs, PackageSelection, ShippedPackage, obtain_packages};
 
 /// The packages that `selection` adds to `image`, which also gets the user's packages `given`.
 pub(crate) fn obtain_selected(
@@ -75,7 +76,7 @@ pub fn run(args: PackagesArgs) -> Result<()> {
             }
             output::print_result(args.json, &report, &report.to_text())
         }
-        PackagesCommand::Storage(args) => shipped::write_packages(&args),
+        PackagesCommand::Storage(args) => write_shipped_packages(&args),
         PackagesCommand::Fetch(args) => {
             let request = fetch::FetchRequest {
                 packages: args.file,
@@ -91,4 +92,21 @@ pub fn run(args: PackagesArgs) -> Result<()> {
             output::print_result(args.json, &report, &text)
         }
     }
+}
+
+/// `packages storage`: writes the packages that come with this program to a directory.
+fn write_shipped_packages(args: &StorageArgs) -> Result<()> {
+    let packages = obtain_packages(&ShippedPackage::ALL, &args.mirror, &Interrupt::install()?)?;
+    std::fs::create_dir_all(&args.out)
+        .with_context(|| format!("creating {}", args.out.display()))?;
+
+    let mut written = Vec::new();
+    for (file_name, bytes) in packages {
+        let path = args.out.join(file_name);
+        files::write_if_changed(&path, bytes, 0o644)?;
+        written.push(path.display().to_string());
+    }
+
+    let text = written.join("\n") + "\n";
+    output::print_result(args.json, &json!({"packages": written}), &text)
 }

@@ -42,12 +42,7 @@ pub struct Resolution {
 
 /// Resolves the file at `packages` against the image at `iso`.
 pub fn resolve(packages: &Path, iso: &Path, interrupt: &Interrupt) -> Result<ResolveReport> {
-    let result = resolve_and_lock(packages, iso, interrupt);
-    if result.is_err() {
-        // After Ctrl-C, report the interruption: it caused the error.
-        interrupt.check()?;
-    }
-    result
+    runner::blame_interruption(resolve_and_lock(packages, iso, interrupt), interrupt)
 }
 
 fn resolve_and_lock(packages: &Path, iso: &Path, interrupt: &Interrupt) -> Result<ResolveReport> {
@@ -333,11 +328,8 @@ impl Resolver<'_> {
             )));
         }
 
-        if let Some(name) = output
-            .stdout
-            .lines()
-            .find_map(|line| line.strip_prefix("Remv "))
-        {
+        let lines = || output.stdout.lines();
+        if let Some(name) = lines().find_map(|line| line.strip_prefix("Remv ")) {
             let name = name.split(' ').next().unwrap_or_default();
             return Err(self.error(&format!(
                 "packages: {names} can't be installed without removing {name}, which is part of \
@@ -345,9 +337,7 @@ impl Resolver<'_> {
             )));
         }
 
-        let changes = output
-            .stdout
-            .lines()
+        let changes = lines()
             .filter_map(|line| line.strip_prefix("Inst "))
             .map(parse_install_line);
         // Another build of a version that is installed already changes nothing.
@@ -386,14 +376,10 @@ impl Resolver<'_> {
         Ok((locked, added))
     }
 
-    fn lock_entry(
-        &self,
-        ListedPackage { source, paragraph }: &ListedPackage,
-    ) -> Result<LockedPackage> {
-        let AptSource {
-            name: source, uri, ..
-        } = &self.request.sources[*source];
-        let field = |name: &str| paragraph.field(name).to_owned();
+    fn lock_entry(&self, listed: &ListedPackage) -> Result<LockedPackage> {
+        let repository = &self.request.sources[listed.source];
+        let source = repository.name.clone();
+        let field = |name: &str| listed.paragraph.field(name).to_owned();
         let name = field("Package");
         let version = field("Version");
         let architecture = field("Architecture");
@@ -408,14 +394,14 @@ impl Resolver<'_> {
 
         let path = field("Filename");
         let file = lock::file_name(&name, &version, &architecture);
-        let uri = format!("{uri}/{}", path.trim_start_matches("./"));
+        let uri = format!("{}/{}", repository.uri, path.trim_start_matches("./"));
         Ok(LockedPackage {
             name,
             version,
             architecture,
             size,
             sha256,
-            source: source.clone(),
+            source,
             uri,
             file,
         })
