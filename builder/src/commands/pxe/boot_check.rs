@@ -15,11 +15,13 @@ use cias_host::mac::Mac;
 use cias_host::render::render;
 use cias_host::runner::{Command, Runner};
 use cias_machine::install::preinstall::marker;
-use serde::Serialize;
+use serde_json::json;
 
-use super::{memory, menu};
+use super::{memory, menu, tftp_root};
 use crate::io::host_tools::Grub;
-use crate::remaster::boot_check::{GRUB_MODULES, SerialConsole, memdisk_with_config};
+use crate::remaster::boot_check::{
+    GRUB_MODULES, MEMDISK_PREFIX, SerialConsole, memdisk_with_config,
+};
 
 /// The GRUB modules that are needed besides those of the boot check on an ISO.
 const NETWORK_MODULES: [&str; 5] = ["pxe", "tftp", "pxechain", "smbios", "fat"];
@@ -30,18 +32,12 @@ const UEFI_MODULES: [&str; 11] = [
     "minicmd",
 ];
 
-/// The variables of the template of GRUB's configuration.
-#[derive(Serialize)]
+/// What GRUB's configuration is made from.
 pub(crate) struct NetbootCheckParams<'a> {
     pub(crate) build_id: &'a str,
     pub(crate) serial: Option<SerialConsole>,
     /// The address of the TFTP server.
     pub(crate) server: Ipv4Addr,
-    pub(crate) installed_signal_file: &'a str,
-    pub(crate) ipxe_file: &'a str,
-    /// The script that iPXE runs first.
-    pub(crate) ipxe_script: &'a str,
-    pub(crate) pxelinux_file: &'a str,
     /// The servers that load pxelinux instead of iPXE.
     pub(crate) pxelinux_servers: &'a [Mac],
     /// The memory that a server needs.
@@ -49,26 +45,22 @@ pub(crate) struct NetbootCheckParams<'a> {
 }
 
 fn render_config(params: &NetbootCheckParams) -> Result<String> {
-    #[derive(Serialize)]
-    struct Values<'a> {
-        marker: &'a str,
-        boot_mac_variable: &'a str,
-        too_small_kib: std::ops::Range<u64>,
-        #[serde(flatten)]
-        params: &'a NetbootCheckParams<'a>,
-    }
-
-    let values = Values {
-        marker: marker::MARKER_PREFIX,
-        boot_mac_variable: menu::BOOT_MAC_VARIABLE,
-        too_small_kib: memory::too_small_kib(params.memory_mib),
-        params,
-    };
-    render(
-        "pxe-guard.cfg",
-        include_str!("../../../../overlay/templates/pxe-guard.cfg.j2"),
-        values,
-    )
+    let values = json!({
+        "build_id": params.build_id,
+        "serial": params.serial,
+        "server": params.server,
+        "pxelinux_servers": params.pxelinux_servers,
+        "memory_mib": params.memory_mib,
+        "too_small_kib": memory::too_small_kib(params.memory_mib),
+        "marker": marker::MARKER_PREFIX,
+        "boot_mac_variable": menu::BOOT_MAC_VARIABLE,
+        "installed_signal_file": tftp_root::INSTALLED_SIGNAL_FILE,
+        "ipxe_file": tftp_root::IPXE_FILE,
+        "ipxe_script": tftp_root::IPXE_START_SCRIPT,
+        "pxelinux_file": tftp_root::PXELINUX_FILE,
+    });
+    let template = include_str!("../../../../overlay/templates/pxe-guard.cfg.j2");
+    render("pxe-guard.cfg", template, values)
 }
 
 /// Makes the boot check, with temporary files below `directory`.
@@ -87,7 +79,7 @@ pub(crate) fn make_uefi_image(runner: &dyn Runner, directory: &Path) -> Result<V
     let config = render(
         "pxe-check-uefi.cfg",
         include_str!("../../../../overlay/templates/pxe-check-uefi.cfg.j2"),
-        serde_json::json!({"marker": marker::MARKER_PREFIX}),
+        json!({"marker": marker::MARKER_PREFIX}),
     )?;
     let call = Grub::locate_for_uefi()?.mkimage("x86_64-efi");
     run_mkimage(runner, call.args(UEFI_MODULES), &config, directory)
@@ -108,7 +100,7 @@ fn run_mkimage(
     files::write(&memdisk, archive, 0o600)?;
 
     let call = call
-        .args(["-p", "(memdisk)/boot/grub", "-m"])
+        .args(["-p", MEMDISK_PREFIX, "-m"])
         .arg(memdisk.to_string_lossy())
         .arg("-o")
         .arg(image.to_string_lossy());
@@ -134,10 +126,6 @@ mod tests {
                 build_id: "00ff",
                 serial,
                 server: Ipv4Addr::new(10, 0, 0, 1),
-                installed_signal_file: "installed",
-                ipxe_file: "ipxe.lkrn",
-                ipxe_script: "start.ipxe",
-                pxelinux_file: "lpxelinux.0",
                 pxelinux_servers,
                 memory_mib: 1280,
             };

@@ -19,11 +19,11 @@ use super::PxeArgs;
 use super::directory::{DESCRIPTION_FILE, NetbootDir};
 use super::layout::ImageLayout;
 use super::memory;
-use super::menu::{self, BootEntry, LOADER_MENUS};
+use super::menu::{self, LOADER_MENUS};
 use super::older_directory::OlderDirectory;
 use super::unattended_boot::UnattendedBoot;
 use crate::formats::cpio;
-use crate::formats::iso9660::IsoImage;
+use crate::formats::iso9660::{IsoEntry, IsoImage};
 use crate::image::manifest;
 use crate::io::cache::readable_temp_dir;
 use crate::io::progress::Progress;
@@ -95,16 +95,16 @@ fn write_small_files(directory: &NetbootDir, content: &IsoParts, image: &IsoImag
     files::write(&directory.site_path(), &content.region, 0o600)?;
 
     for (loader, name) in LOADER_MENUS {
-        let menu = content.boot_entry.install_menu(loader);
+        let menu = content.boot.install_menu(loader);
         files::write(&directory.menu_path(name), menu, 0o644)?;
     }
 
-    for (path, name) in &content.boot_files {
+    for (path, name) in served_boot_files(&content.boot) {
         let entry = image
             .resolve(path)
             .with_context(|| format!("finding {path} on the image"))?;
         let mut from = image.reader(entry)?;
-        files::write_with(&directory.served_path(name), 0o644, |to| {
+        files::write_with(&directory.served_path(&name), 0o644, |to| {
             let bytes = io::copy(&mut from, to).with_context(|| format!("copying {path}"))?;
             // Under UEFI the kernel joins the initrds without a gap, and finds an archive only at a
             // multiple of four bytes.
@@ -156,12 +156,10 @@ fn require_replaceable(out: &Path, force: bool) -> Result<()> {
 /// What the directory needs from the ISO.
 struct IsoParts {
     description: NetbootDir,
-    boot_entry: BootEntry,
+    boot: UnattendedBoot,
     about: ImageInfo,
     layout: ImageLayout,
     region: Vec<u8>,
-    /// Kernel and initrds: their paths on the image, and their names in the directory.
-    boot_files: Vec<(String, String)>,
 }
 
 impl IsoParts {
@@ -185,21 +183,11 @@ impl IsoParts {
         }
 
         let boot = UnattendedBoot::of(image, program_bytes)?;
-        let memory = boot.memory_mib;
-        let start = BootEntry::new(&boot);
 
-        let mut files = vec![(boot.kernel, menu::KERNEL_FILE.to_owned())];
-        for (index, path) in boot.initrds.into_iter().enumerate() {
-            files.push((path, menu::initrd_file(index)));
-        }
-        let length = |(path, _): &(String, String)| {
-            image
-                .resolve(path)
-                .map_or(0, crate::formats::iso9660::IsoEntry::size)
-        };
-        let other_bytes = program_bytes + files.iter().map(length).sum::<u64>();
+        let boot_files = served_boot_files(&boot).filter_map(|(path, _)| image.resolve(path));
+        let other_bytes = program_bytes + boot_files.map(IsoEntry::size).sum::<u64>();
         let max_image_bytes = memory::MAX_LOADED_BYTES.saturating_sub(other_bytes);
-        let layout = ImageLayout::plan(image.size(), boot.unused_ranges, max_image_bytes);
+        let layout = ImageLayout::plan(image.size(), boot.unused_ranges.clone(), max_image_bytes);
         let loaded_bytes = layout.served_bytes + other_bytes;
 
         if loaded_bytes > memory::MAX_LOADED_BYTES.min(cpio::MAX_FILE_BYTES) {
@@ -215,28 +203,33 @@ impl IsoParts {
 
         let about = ImageInfo {
             region_offset: extent.offset(),
-            required_memory_mib: memory,
+            required_memory_mib: boot.memory_mib,
             relocations: layout.relocations.clone(),
         };
         let directory = NetbootDir {
             format: boot.firmwares.directory_format(),
             build_id: payload.build_id,
-            memory_mib: memory,
+            memory_mib: boot.memory_mib,
             loaded_bytes,
-            initrds: start.initrds,
-            serial: boot.serial,
+            initrds: boot.initrds.len(),
+            serial: boot.serial.clone(),
             firmwares: boot.firmwares,
             path: PathBuf::new(),
         };
         Ok(Self {
             description: directory,
-            boot_entry: start,
+            boot,
             about,
             layout,
             region,
-            boot_files: files,
         })
     }
+}
+
+/// Kernel and initrds: their paths on the image, and their names in the directory.
+fn served_boot_files(boot: &UnattendedBoot) -> impl Iterator<Item = (&String, String)> {
+    let initrds = boot.initrds.iter().zip((0..).map(menu::initrd_file));
+    std::iter::once((&boot.kernel, menu::KERNEL_FILE.to_owned())).chain(initrds)
 }
 
 /// Writes the cpio archive with the node program, and the image with a zeroed site region.

@@ -59,11 +59,7 @@ impl EventReporter {
         let shows_bars = std::io::stderr().is_terminal() && logging::is_shown(log::Level::Info);
         Self {
             json,
-            bars: if shows_bars {
-                Some(MultiProgress::new())
-            } else {
-                None
-            },
+            bars: shows_bars.then(MultiProgress::new),
         }
     }
 

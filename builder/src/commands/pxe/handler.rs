@@ -183,7 +183,7 @@ impl BootHandler {
             Ok(BootDecision::CheckDisks) if loader == BootLoader::Ipxe => {
                 let detail = "was here before, looks for an installed system on its disks";
                 self.report(client, BootEvent::BootCheck, detail);
-                format!("#!ipxe\nchain {} || exit\n", self.boot_check_url())
+                format!("#!ipxe\nchain {} || exit\n", self.tftp_url(BOOT_CHECK_FILE))
             }
             Ok(BootDecision::CheckDisks) => {
                 let detail = "was here before, goes on with the next device of its boot order";
@@ -196,11 +196,8 @@ impl BootHandler {
                 menu::refusal_menu(loader, why)
             }
             Err(error) => {
-                self.report(
-                    client,
-                    BootEvent::Refused,
-                    &format!("is refused: {error:#}"),
-                );
+                let detail = format!("is refused: {error:#}");
+                self.report(client, BootEvent::Refused, &detail);
                 menu::refusal_menu(loader, "the list of servers can't be read")
             }
         }
@@ -216,12 +213,9 @@ impl BootHandler {
             return menu::memory_query_script(name, None);
         }
 
-        self.report(
-            client,
-            BootEvent::BootCheck,
-            "looks for an installed system on its disks",
-        );
-        menu::memory_query_script(name, Some(&self.boot_check_url()))
+        let detail = "looks for an installed system on its disks";
+        self.report(client, BootEvent::BootCheck, detail);
+        menu::memory_query_script(name, Some(&self.tftp_url(BOOT_CHECK_FILE)))
     }
 
     /// The script for iPXE's first request under UEFI. That boot check has no network, and can't
@@ -233,16 +227,12 @@ impl BootHandler {
 
         let detail = "looks for an installed system on its disks, and starts it if there is one";
         self.report(client, BootEvent::BootCheck, detail);
-        let url = format!(
-            "tftp://{}/{}",
-            self.address,
-            tftp_root::UEFI_BOOT_CHECK_FILE
-        );
+        let url = self.tftp_url(tftp_root::UEFI_BOOT_CHECK_FILE);
         menu::uefi_start_script(&self.server, Some(&url))
     }
 
-    fn boot_check_url(&self) -> String {
-        format!("tftp://{}/{BOOT_CHECK_FILE}", self.address)
+    fn tftp_url(&self, file: &str) -> String {
+        format!("tftp://{}/{file}", self.address)
     }
 
     fn with_remedy(&self, why: &str, client: &BootClient) -> String {

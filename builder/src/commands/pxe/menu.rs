@@ -4,9 +4,8 @@ use std::fmt::Write;
 
 use anyhow::{Context, Result};
 use cias_host::render::render;
-use serde::Serialize;
+use serde_json::json;
 
-use super::directory::Firmwares;
 use super::pxelinux;
 use super::unattended_boot::UnattendedBoot;
 use crate::formats::grub_menu;
@@ -54,34 +53,12 @@ pub(crate) const LOADER_MENUS: [(BootLoader, &str); 3] = [
     (BootLoader::Grub, "grub.cfg"),
 ];
 
-/// What the menus boot.
-pub(crate) struct BootEntry {
-    /// How many initrds come before the image.
-    pub(crate) initrds: usize,
-    /// The kernel arguments.
-    pub(crate) kernel_args: String,
-    /// The memory that a server needs, in MiB.
-    pub(crate) memory_mib: u64,
-    /// The value of `serial` in the stock menu, which only pxelinux understands.
-    pub(crate) serial: Option<String>,
-    pub(crate) firmwares: Firmwares,
-}
-
-impl BootEntry {
-    pub(crate) fn new(boot: &UnattendedBoot) -> Self {
-        Self {
-            initrds: boot.initrds.len(),
-            kernel_args: boot.kernel_args.join(" "),
-            memory_mib: boot.memory_mib,
-            serial: boot.serial.clone(),
-            firmwares: boot.firmwares,
-        }
-    }
-
+/// The menus that boot it.
+impl UnattendedBoot {
     /// iPXE's lines that load the kernel.
     fn ipxe_kernel_lines(&self) -> String {
         let url = format!("http://{SERVER_PLACEHOLDER}/{KERNEL_FILE}");
-        let words = &self.kernel_args;
+        let words = self.kernel_args.join(" ");
         if !self.firmwares.has_uefi() {
             return format!("kernel {url} {words} || goto no\n");
         }
@@ -99,7 +76,7 @@ impl BootEntry {
     /// Everything that is loaded after the kernel, in order. The site's data come last, because
     /// they are handed out only once, and a failed download must not use that up.
     fn initrd_files(&self) -> Vec<String> {
-        (0..self.initrds)
+        (0..self.initrds.len())
             .map(initrd_file)
             .chain([IMAGE_FILE.to_owned(), SITE_FILE.to_owned()])
             .collect()
@@ -107,11 +84,8 @@ impl BootEntry {
 
     /// The menu that installs.
     pub(crate) fn install_menu(&self, loader: BootLoader) -> String {
-        let Self {
-            kernel_args: words,
-            memory_mib: memory,
-            ..
-        } = self;
+        let words = self.kernel_args.join(" ");
+        let memory = self.memory_mib;
         let banner =
             format!("CIAS: installing over the network, which needs {memory} MiB of memory");
         match loader {
@@ -124,7 +98,7 @@ impl BootEntry {
                 let serial = self
                     .serial
                     .as_ref()
-                    .map_or(String::new(), |value| format!("serial {value}\n"));
+                    .map_or_default(|value| format!("serial {value}\n"));
                 // After a failed download pxelinux shows its prompt, until this timeout.
                 let tenths = u32::from(pxelinux::RETRY_SECONDS) * 10;
                 format!(
@@ -193,8 +167,7 @@ pub(crate) const UEFI_START_SCRIPT: &str = "uefi.ipxe";
 /// and requests the menu. It ends with a failure, because after a success some firmware opens its
 /// own menu instead of trying the next boot device.
 pub(crate) fn uefi_start_script(server: &str, boot_check_url: Option<&str>) -> String {
-    let boot_check =
-        boot_check_url.map_or(String::new(), |url| format!("chain --autofree {url} ||\n"));
+    let boot_check = boot_check_url.map_or_default(|url| format!("chain --autofree {url} ||\n"));
     format!(
         "#!ipxe\n{boot_check}chain --autofree http://{server}/{MENU_AFTER_BOOT_CHECK} ||\nexit 1\n"
     )
@@ -205,21 +178,12 @@ pub(crate) const MENU_AFTER_BOOT_CHECK: &str = "looked.ipxe";
 
 /// The script that iPXE runs first when the boot check starts it. It has no IP address yet.
 pub(crate) fn ipxe_start_script(server: &str) -> Result<String> {
-    #[derive(Serialize)]
-    struct Values {
-        boot_mac_variable: &'static str,
-        menu_url: String,
-    }
-
-    let values = Values {
-        boot_mac_variable: BOOT_MAC_VARIABLE,
-        menu_url: format!("http://{server}/{MENU_AFTER_BOOT_CHECK}"),
-    };
-    render(
-        "pxe-start.ipxe",
-        include_str!("../../../../overlay/templates/pxe-start.ipxe.j2"),
-        values,
-    )
+    let values = json!({
+        "boot_mac_variable": BOOT_MAC_VARIABLE,
+        "menu_url": format!("http://{server}/{MENU_AFTER_BOOT_CHECK}"),
+    });
+    let template = include_str!("../../../../overlay/templates/pxe-start.ipxe.j2");
+    render("pxe-start.ipxe", template, values)
 }
 
 /// A script that makes iPXE request the menu `name` again, with the ends of the first two memory
@@ -228,8 +192,7 @@ pub(crate) fn ipxe_start_script(server: &str) -> Result<String> {
 /// With `boot_check_url` it starts the boot check instead, and requests the menu only if this iPXE
 /// cannot run that.
 pub(crate) fn memory_query_script(name: &str, boot_check_url: Option<&str>) -> String {
-    let boot_check =
-        boot_check_url.map_or(String::new(), |url| format!("chain {url} && exit ||\n"));
+    let boot_check = boot_check_url.map_or_default(|url| format!("chain {url} && exit ||\n"));
     format!(
         "#!ipxe\n{boot_check}chain http://{SERVER_PLACEHOLDER}/{name}\
          ?{FIRST_RANGE_FIELD}=${{smbios/19.8.4:hexraw}}\
@@ -257,14 +220,17 @@ pub(crate) fn refusal_menu(loader: BootLoader, why: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::commands::pxe::directory::Firmwares;
     use crate::commands::pxe::unattended_boot::netboot_args_of_label;
 
-    fn start() -> BootEntry {
+    fn start() -> UnattendedBoot {
         let vendor = "label linux\nkernel linux26\nappend initrd=a.img,b.img rw quiet\n";
         let menu = isolinux::parse(&isolinux::render(vendor, &[]).unwrap());
-        BootEntry {
-            initrds: 2,
-            kernel_args: netboot_args_of_label(direct_label(&menu).unwrap()).join(" "),
+        UnattendedBoot {
+            kernel: "/linux26".into(),
+            initrds: vec!["/a.img".into(), "/b.img".into()],
+            unused_ranges: Vec::new(),
+            kernel_args: netboot_args_of_label(direct_label(&menu).unwrap()),
             memory_mib: 1280,
             serial: Some("0 115200".into()),
             firmwares: Firmwares::Bios,
@@ -273,8 +239,8 @@ mod tests {
 
     #[test]
     fn a_menu_for_uefi_can_be_told_to_install_again_too() {
-        let entry = BootEntry {
-            kernel_args: "quiet proxmox-cias-auto".into(),
+        let entry = UnattendedBoot {
+            kernel_args: vec!["quiet".into(), "proxmox-cias-auto".into()],
             firmwares: Firmwares::BiosAndUefi,
             ..start()
         };

@@ -1,6 +1,5 @@
 //! `cias-builder pxe`: servers install over the network.
 
-mod allow;
 mod args;
 mod boot_check;
 mod create;
@@ -28,9 +27,11 @@ use std::path::Path;
 
 use anyhow::Result;
 use cias_host::interrupt::Interrupt;
+use cias_host::mac::Mac;
 
 pub use self::args::PxeArgs;
-use self::args::PxeCommand;
+use self::args::{AllowArgs, PxeCommand};
+use self::directory::NetbootDir;
 use crate::io::{output, quote};
 
 pub(crate) fn run(args: &PxeArgs) -> Result<()> {
@@ -39,7 +40,7 @@ pub(crate) fn run(args: &PxeArgs) -> Result<()> {
             serve::serve(serve_args, &Interrupt::install()?)
         }
         (Some(PxeCommand::Allow(allow_args)), ..) => {
-            output::print_text(&allow::allow_servers(allow_args)?)
+            output::print_text(&allow_servers(allow_args)?)
         }
         (None, Some(iso), Some(out)) => create_directory(args, iso, out),
         // clap requires both.
@@ -65,4 +66,34 @@ fn create_directory(args: &PxeArgs, iso: &Path, out: &Path) -> Result<()> {
         quote::own_command(),
         quote::path(out)
     ))
+}
+
+/// `pxe allow`: lets servers install, even those that have before. Returns the message for the user.
+fn allow_servers(args: &AllowArgs) -> Result<String> {
+    let directory = NetbootDir::open(&args.directory)?;
+    let macs: Vec<String> = args.macs.iter().map(Mac::to_string).collect();
+
+    record_allowed(&directory, &macs, args)
+        .map_err(|error| ownership::explain_permission_error(&args.directory, error))?;
+
+    let warning = if args.reinstall {
+        "; ALL DATA ON THEIR SYSTEM DISKS IS LOST"
+    } else {
+        ""
+    };
+    Ok(format!(
+        "{} may install at the next boot from the network{warning}\n",
+        macs.join(", ")
+    ))
+}
+
+fn record_allowed(directory: &NetbootDir, macs: &[String], args: &AllowArgs) -> Result<()> {
+    tftp_root::create(directory)?;
+    directory.server_list().update(|servers| {
+        for mac in macs {
+            let server = servers.entry(mac.clone()).or_default();
+            server.allow(args.reinstall, args.times);
+        }
+    })?;
+    tftp_root::write_installed_signal(directory)
 }

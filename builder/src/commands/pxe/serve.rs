@@ -20,7 +20,7 @@ use super::events::{BootEvent, EventReporter, UNKNOWN};
 use super::handler::BootHandler;
 use super::interface::Interface;
 use super::neighbours::Neighbours;
-use super::tftp_root::{self, INSTALLED_SIGNAL_FILE, LoaderSettings};
+use super::tftp_root::{self, INSTALLED_SIGNAL_FILE};
 use super::{dhcp_monitor, menu, server_list};
 use crate::io::host_tools::{self, Grub};
 use crate::io::{quote, runner};
@@ -50,12 +50,7 @@ pub(crate) fn serve(args: &ServeArgs, interrupt: &Interrupt) -> Result<()> {
     let handler = Arc::new(new_handler(args, directory, addresses.own.addr()));
     let directory = &handler.directory;
     let listed_count = add_allowed_servers(directory, &args.allow)?;
-    let settings = LoaderSettings {
-        address: handler.address,
-        web_server: &handler.server,
-        pxelinux_servers: &args.pxelinux,
-    };
-    tftp_root::fill(&runner::uninterruptible(), directory, &settings)?;
+    tftp_root::fill(&runner::uninterruptible(), &handler, &args.pxelinux)?;
     let _web_server = start_web_server(&handler, args.port)?;
 
     // Sending fails only after the end, when nobody waits for events any more.
@@ -200,7 +195,7 @@ fn start_web_server(handler: &Arc<BootHandler>, port: u16) -> Result<RunningServ
         .limits(limits)
         .on_rejection(move |peer, rejection| {
             let detail = format!("HTTP: cut off, because {rejection}");
-            report_by_address(&reporter, Some(peer.ip()), BootEvent::Http, &detail);
+            report(&reporter, None, Some(peer.ip()), BootEvent::Http, &detail);
         })
         .start(move |request| handler.answer(request))
 }
@@ -267,14 +262,8 @@ fn handle_events(
 }
 
 fn handle_log_line(handler: &BootHandler, line: &ClientLine) {
-    if let Some(mac) = line.mac {
-        let address = show_address(line.address);
-        handler
-            .events
-            .report(&mac.to_string(), &address, line.event, &line.detail);
-    } else {
-        report_by_address(handler, line.address, line.event, &line.detail);
-    }
+    let mac = line.mac.map(|mac| mac.to_string());
+    report(handler, mac, line.address, line.event, &line.detail);
 
     if line.sent_file.as_deref() == Some(INSTALLED_SIGNAL_FILE)
         && let Some(address) = line.address
@@ -284,20 +273,16 @@ fn handle_log_line(handler: &BootHandler, line: &ClientLine) {
     }
 }
 
-/// Reports an event of a client whose MAC address has to be looked up.
-fn report_by_address(
+/// Reports an event of a client. Without `mac`, its MAC address is looked up.
+fn report(
     handler: &BootHandler,
+    mac: Option<String>,
     address: Option<IpAddr>,
     event: BootEvent,
     detail: &str,
 ) {
-    let mac = address.and_then(|address| handler.neighbours.mac_of(address));
+    let mac = mac.or_else(|| handler.neighbours.mac_of(address?));
     let mac = mac.as_deref().unwrap_or(UNKNOWN);
-    handler
-        .events
-        .report(mac, &show_address(address), event, detail);
-}
-
-fn show_address(address: Option<IpAddr>) -> String {
-    address.map_or_else(|| UNKNOWN.to_owned(), |address| address.to_string())
+    let address = address.map_or(UNKNOWN.to_owned(), |address| address.to_string());
+    handler.events.report(mac, &address, event, detail);
 }

@@ -1,7 +1,6 @@
 //! The files that are served by TFTP: the first boot loaders, and what they read.
 
 use std::fmt::Write;
-use std::net::Ipv4Addr;
 use std::path::Path;
 
 use anyhow::Result;
@@ -11,6 +10,7 @@ use cias_host::runner::Runner;
 
 use super::boot_check::{self, NetbootCheckParams};
 use super::directory::NetbootDir;
+use super::handler::BootHandler;
 use super::{menu, ownership, pxelinux};
 use crate::io::host_tools::{self, HostTool};
 use crate::remaster::boot_check::parse_serial_console;
@@ -25,11 +25,11 @@ pub(crate) const UEFI_BOOT_CHECK_FILE: &str = "cias.efi";
 pub(crate) const INSTALLED_SIGNAL_FILE: &str = "installed";
 /// iPXE with its own drivers. With the firmware's driver, which pxelinux uses, an image may take an
 /// hour.
-const IPXE_FILE: &str = "ipxe.lkrn";
+pub(crate) const IPXE_FILE: &str = "ipxe.lkrn";
 /// The script that iPXE runs first when the boot check starts it.
-const IPXE_START_SCRIPT: &str = "start.ipxe";
+pub(crate) const IPXE_START_SCRIPT: &str = "start.ipxe";
 /// pxelinux with HTTP.
-const PXELINUX_FILE: &str = "lpxelinux.0";
+pub(crate) const PXELINUX_FILE: &str = "lpxelinux.0";
 /// The module that pxelinux needs.
 pub(crate) const PXELINUX_MODULE_FILE: &str = "ldlinux.c32";
 /// The directory in which pxelinux looks for its menu.
@@ -37,16 +37,6 @@ pub(crate) const PXELINUX_MENU_DIR: &str = "pxelinux.cfg";
 
 /// dnsmasq, when it runs as root, serves only files that everybody may read.
 const FILE_MODE: u32 = 0o644;
-
-/// Where the boot loaders are to continue.
-pub(crate) struct LoaderSettings<'a> {
-    /// The address of this host.
-    pub(crate) address: Ipv4Addr,
-    /// That address with the port of the web server.
-    pub(crate) web_server: &'a str,
-    /// The servers that load pxelinux instead of iPXE.
-    pub(crate) pxelinux_servers: &'a [Mac],
-}
 
 /// Creates the TFTP root and its subdirectory.
 pub(crate) fn create(directory: &NetbootDir) -> Result<()> {
@@ -58,12 +48,14 @@ pub(crate) fn create(directory: &NetbootDir) -> Result<()> {
     Ok(())
 }
 
-/// Writes all files of the TFTP root.
+/// Writes all files of the TFTP root, so that the boot loaders continue at `handler`. The
+/// `pxelinux_servers` load pxelinux instead of iPXE.
 pub(crate) fn fill(
     runner: &dyn Runner,
-    directory: &NetbootDir,
-    settings: &LoaderSettings,
+    handler: &BootHandler,
+    pxelinux_servers: &[Mac],
 ) -> Result<()> {
+    let directory = &handler.directory;
     create(directory)?;
     let root = directory.tftp_root();
     let write = |name: &str, content: &[u8]| files::write(&root.join(name), content, FILE_MODE);
@@ -72,32 +64,22 @@ pub(crate) fn fill(
     let params = NetbootCheckParams {
         build_id: &directory.build_id,
         serial: serial.and_then(|value| parse_serial_console(&format!("serial {value}\n"))),
-        server: settings.address,
-        installed_signal_file: INSTALLED_SIGNAL_FILE,
-        ipxe_file: IPXE_FILE,
-        ipxe_script: IPXE_START_SCRIPT,
-        pxelinux_file: PXELINUX_FILE,
-        pxelinux_servers: settings.pxelinux_servers,
+        server: handler.address,
+        pxelinux_servers,
         memory_mib: directory.memory_mib,
     };
-    write(
-        BOOT_CHECK_FILE,
-        &boot_check::make_image(runner, &params, &root)?,
-    )?;
+    let image = boot_check::make_image(runner, &params, &root)?;
+    write(BOOT_CHECK_FILE, &image)?;
     write_installed_signal(directory)?;
     if directory.firmwares.has_uefi() {
-        write(
-            UEFI_BOOT_CHECK_FILE,
-            &boot_check::make_uefi_image(runner, &root)?,
-        )?;
+        let image = boot_check::make_uefi_image(runner, &root)?;
+        write(UEFI_BOOT_CHECK_FILE, &image)?;
         copy_if_installed(&host_tools::UEFI_IPXE, &root.join(UEFI_IPXE_FILE))?;
     }
 
     copy_if_installed(&host_tools::IPXE, &root.join(IPXE_FILE))?;
-    write(
-        IPXE_START_SCRIPT,
-        menu::ipxe_start_script(settings.web_server)?.as_bytes(),
-    )?;
+    let script = menu::ipxe_start_script(&handler.server)?;
+    write(IPXE_START_SCRIPT, script.as_bytes())?;
 
     copy_pxelinux_if_installed(&root.join(PXELINUX_FILE))?;
     copy_if_installed(
@@ -108,7 +90,7 @@ pub(crate) fn fill(
     let menu = format!("{PXELINUX_MENU_DIR}/default");
     let redirect = format!(
         "default net\nprompt 0\nlabel net\nconfig http://{}/{menu}\n",
-        settings.web_server
+        handler.server
     );
     write(&menu, redirect.as_bytes())
 }
