@@ -88,17 +88,7 @@ impl TrialNetwork {
 
         let refusal = self.monitor(&format!("hostfwd_add user tcp:127.0.0.1:0-{target}"))?;
         let table = self.monitor("info usernet")?;
-        let local =
-            table
-                .lines()
-                .find_map(|row| match row.split_whitespace().collect::<Vec<_>>()[..] {
-                    ["TCP[HOST_FORWARD]", _, _, local, host, port, ..]
-                        if format!("{host}:{port}") == target.to_string() =>
-                    {
-                        local.parse().ok()
-                    }
-                    _ => None,
-                });
+        let local = table.lines().find_map(|row| forwarded_port(row, target));
         let local =
             local.with_context(|| format!("QEMU forwards no port to {target}: {refusal}"))?;
         let local = SocketAddrV4::new(Ipv4Addr::LOCALHOST, local);
@@ -115,6 +105,18 @@ impl TrialNetwork {
             })?;
         Ok(answer.as_str().unwrap_or_default().to_owned())
     }
+}
+
+/// The local port in a `row` of QEMU's `info usernet`, if the row forwards to `target`.
+fn forwarded_port(row: &str, target: SocketAddrV4) -> Option<u16> {
+    let words: Vec<&str> = row.split_whitespace().collect();
+    let ["TCP[HOST_FORWARD]", _, _, local, host, port, ..] = words[..] else {
+        return None;
+    };
+    local
+        .parse()
+        .ok()
+        .filter(|_| format!("{host}:{port}") == target.to_string())
 }
 
 fn router_addresses(site: &Site) -> Vec<Ipv4Addr> {

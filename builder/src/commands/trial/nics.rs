@@ -145,12 +145,8 @@ pub(super) fn plan_nics(
             }),
         }
     }
-    for position in 0..nics
-        .iter()
-        .filter_map(|nic| nic.position)
-        .max()
-        .unwrap_or(0)
-    {
+    let last_position = nics.iter().filter_map(|nic| nic.position).max();
+    for position in 0..last_position.unwrap_or(0) {
         if nics.iter().all(|nic| nic.position != Some(position)) {
             let names_it =
                 |it| NicPlan::matching(it).is_some_and(|nic| nic.position == Some(position));

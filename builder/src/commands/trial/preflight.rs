@@ -92,10 +92,8 @@ pub(super) fn check_needs_of_nodes(args: &TryArgs, site: &Site) -> Result<()> {
         "without role.allow_small_master, a Master needs --memory 8192 and nested virtualisation"
     } else if site.gateway.is_some() && !can_nest {
         "the VM of gateway.kind needs KVM with nested virtualisation"
-    } else if site
-        .gateway
-        .as_ref()
-        .is_some_and(|it| it.download.is_some())
+    } else if let Some(gateway) = &site.gateway
+        && gateway.download.is_some()
     {
         "gateway.url cannot be reached, so the archive must come from `build --gateway` instead"
     } else {

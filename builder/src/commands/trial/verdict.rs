@@ -71,13 +71,8 @@ fn page_with_master(view: &SiteView, nodes: usize) -> Result<(&Snapshot, &str), 
             view.obstacle()
         ));
     };
-    Ok((
-        page,
-        page.election
-            .master
-            .as_deref()
-            .ok_or("there is no Master")?,
-    ))
+    let master = page.election.master.as_deref();
+    Ok((page, master.ok_or("there is no Master")?))
 }
 
 /// Returns the Master's name if the page is green, or else says why it is not.

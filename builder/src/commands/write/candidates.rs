@@ -59,12 +59,10 @@ impl TargetDisks {
 
         let mut candidates = Vec::new();
         for disk in source.disks()? {
-            let kind = safety::attachment(&root, &disk);
-            let refused = safety::refusal_reason(runner, &root, &disk, iso)?;
             candidates.push(TargetDisk {
+                kind: safety::attachment(&root, &disk),
+                refusal: safety::refusal_reason(runner, &root, &disk, iso)?,
                 disk,
-                kind,
-                refusal: refused,
             });
         }
         Ok(Self(candidates))
@@ -88,11 +86,7 @@ impl TargetDisks {
             .map_err(|what| ErrorClass::BadInput.error(format!("{shown} {what}; {list_hint}")))?;
 
         let (name, is_partition) = whole_disk_of(&number).unwrap_or_default();
-        let loop_device = if name.starts_with("loop") {
-            Some(name.clone())
-        } else {
-            None
-        };
+        let loop_device = name.starts_with("loop").then(|| name.clone());
         let Self(found) = Self::examine(runner, iso, loop_device)?;
         let found = found
             .into_iter()

@@ -92,13 +92,7 @@ pub fn run(args: &WriteArgs) -> Result<()> {
         interrupt.exit_on_signal_during(|| confirm_overwrite(&iso))?;
     }
 
-    transfer::transfer(
-        &open_disk,
-        &chosen.disk.path,
-        chosen.disk.size,
-        iso.source.as_ref(),
-        &interrupt,
-    )?;
+    transfer::transfer(&open_disk, &chosen.disk, iso.source.as_ref(), &interrupt)?;
     drop(open_disk);
     if let Some(warning) = device::reread_partitions(&runner, &chosen) {
         output::note(&warning);

@@ -1,5 +1,6 @@
 //! Whether a disk may be overwritten, and what kind of disk it is.
 
+use std::fs::Metadata;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::Path;
 use std::time::Duration;
@@ -119,7 +120,7 @@ fn holds_iso(root: &Sysroot, disk: &Disk, numbers: &[&str], iso: &Path) -> bool 
     } else {
         iso.dev()
     };
-    let backing_file = backing_file(root, &disk.name).and_then(|path| std::fs::metadata(path).ok());
+    let backing_file = backing_file(root, &disk.name);
     numbers.contains(&format_device_number(device).as_str())
         || backing_file.is_some_and(|backing_file| {
             (backing_file.dev(), backing_file.ino()) == (iso.dev(), iso.ino())
@@ -130,17 +131,12 @@ fn holds_iso(root: &Sysroot, disk: &Disk, numbers: &[&str], iso: &Path) -> bool 
 /// to it.
 fn hidden_user(runner: &dyn Runner, root: &Sysroot, numbers: &[&str]) -> Result<Option<String>> {
     let is_below = |name: &String| {
-        let found = backing_file(root, name).and_then(|path| std::fs::metadata(path).ok());
-        found.is_some_and(|found| {
+        backing_file(root, name).is_some_and(|found| {
             found.file_type().is_block_device()
                 && numbers.contains(&format_device_number(found.rdev()).as_str())
         })
     };
-    if let Some(name) = root
-        .list_dir("/sys/block")
-        .iter()
-        .find(|name| is_below(name))
-    {
+    if let Some(name) = root.list_dir("/sys/block").into_iter().find(is_below) {
         return Ok(Some(format!(
             "/dev/{name} is built on it; run `losetup --detach /dev/{name}` first"
         )));
@@ -178,8 +174,9 @@ pub(crate) fn format_device_number(device: u64) -> String {
 }
 
 /// The backing file of a loop device.
-fn backing_file(root: &Sysroot, name: &str) -> Option<String> {
-    root.read_trimmed(&format!("/sys/block/{name}/loop/backing_file"))
+fn backing_file(root: &Sysroot, name: &str) -> Option<Metadata> {
+    let path = root.read_trimmed(&format!("/sys/block/{name}/loop/backing_file"))?;
+    std::fs::metadata(path).ok()
 }
 
 /// How a disk is attached. A USB flash drive reports that it is removable; a disk in a USB case

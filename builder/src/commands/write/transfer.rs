@@ -12,6 +12,7 @@ use std::path::Path;
 use anyhow::{Context, Error, Result};
 use cias_host::interrupt::Interrupt;
 use cias_host::outcome::ErrorClass;
+use cias_machine::facts::disks::Disk;
 use cias_machine::facts::signatures::SCANNED_END_SIZE;
 
 use crate::formats::iso9660::ByteSource;
@@ -43,20 +44,19 @@ impl BlockDevice for File {
     }
 }
 
-/// Writes `iso` to the open disk of `size` bytes that is called `name`, and compares.
+/// Writes `iso` to `disk`, which is open as `file`, and compares.
 pub(crate) fn transfer(
-    disk: &File,
-    name: &Path,
-    size: u64,
+    file: &File,
+    disk: &Disk,
     iso: &dyn ByteSource,
     interrupt: &Interrupt,
 ) -> Result<()> {
     let sector =
-        rustix::fs::ioctl_blksszget(disk).context("asking for the size of the disk's sectors")?;
+        rustix::fs::ioctl_blksszget(file).context("asking for the size of the disk's sectors")?;
     IsoTransfer {
-        disk,
-        name,
-        size,
+        disk: file,
+        name: &disk.path,
+        size: disk.size,
         sector: sector.into(),
         iso,
         interrupt,
