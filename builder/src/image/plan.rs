@@ -125,17 +125,15 @@ pub struct BootFiles {
     /// Path of the boot image that the BIOS loads.
     pub loader: String,
     pub menu: String,
-    /// Directory that relative names in the menu start from.
-    pub(crate) menu_dir: String,
 }
 
 impl BootFiles {
-    /// Absolute path of a file that the menu names.
+    /// Absolute path of a file that the menu names. A relative name starts at the menu's directory.
     pub fn resolve(&self, name: &str) -> String {
         if name.starts_with('/') {
             name.to_owned()
         } else {
-            format!("{}/{name}", self.menu_dir)
+            format!("{}/{name}", parent_of(&self.menu))
         }
     }
 }
@@ -149,13 +147,11 @@ pub(crate) fn find_boot_files(image: &IsoImage) -> Result<BootFiles> {
         ))
     };
 
-    let catalog = image
-        .volume()
-        .boot
-        .as_ref()
-        .ok_or_else(|| refuse("the image has no boot catalog".into()))?;
-    let loader = catalog
-        .images
+    if image.volume().boot.is_none() {
+        return Err(refuse("the image has no boot catalog".into()));
+    }
+    let loader = image
+        .boot_images()
         .iter()
         .filter(|boot| boot.platform == 0 && boot.bootable && boot.media == 0)
         .find_map(|boot| image.file_at_block(boot.block))
@@ -172,7 +168,6 @@ pub(crate) fn find_boot_files(image: &IsoImage) -> Result<BootFiles> {
         })?;
     Ok(BootFiles {
         loader: loader.path.clone(),
-        menu_dir: parent_of(&menu.path).to_owned(),
         menu: menu.path.clone(),
     })
 }

@@ -41,9 +41,8 @@ pub enum BootScreen {
 impl BootScreen {
     /// The boot screen that a build gives a stock `image` that boots by isolinux.
     pub(crate) fn for_isolinux(image: &IsoImage, boot: &BootFiles) -> Result<Self> {
-        let directory = boot.menu.strip_suffix(plan::MENU_FILE).unwrap_or_default();
         Ok(Self::IsolinuxNotice {
-            path: format!("{directory}{}", isolinux::NOTICE_FILE),
+            path: boot.resolve(isolinux::NOTICE_FILE),
             menu: plan::read_menu(image, &boot.menu)?,
         })
     }

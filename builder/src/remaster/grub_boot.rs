@@ -25,7 +25,6 @@ pub(crate) fn find_boot_files(image: &IsoImage) -> Result<BootFiles> {
     Ok(BootFiles {
         loader: loader.path.clone(),
         menu: MENU_PATH.to_owned(),
-        menu_dir: "/boot/grub".to_owned(),
     })
 }
 
@@ -36,10 +35,12 @@ pub(crate) fn uefi_image_path(image: &IsoImage) -> Result<&str> {
 
 /// The file that a firmware starts from a DVD, and its first block.
 fn boot_image<'a>(image: &'a IsoImage, firmware: u8, name: &str) -> Result<(&'a IsoEntry, u32)> {
-    let catalog = image.volume().boot.as_ref();
-    let catalog = catalog.context("the image has no boot catalog")?;
-    catalog
-        .images
+    ensure!(
+        image.volume().boot.is_some(),
+        "the image has no boot catalog"
+    );
+    image
+        .boot_images()
         .iter()
         .filter(|boot| boot.platform == firmware && boot.bootable)
         .find_map(|boot| Some((image.file_at_block(boot.block)?, boot.block)))

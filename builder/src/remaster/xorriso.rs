@@ -136,16 +136,10 @@ fn arguments(
 ) -> Vec<String> {
     let mut args: Vec<String> = Vec::new();
     let mut command = |words: &[&str]| args.extend(words.iter().map(|word| (*word).to_owned()));
-    command(&[
-        "-no_rc",
-        "-abort_on",
-        "FAILURE",
-        "-return_with",
-        "FAILURE",
-        "32",
-        "-report_about",
-        "WARNING",
-    ]);
+    command(&["-no_rc"]);
+    command(&["-abort_on", "FAILURE"]);
+    command(&["-return_with", "FAILURE", "32"]);
+    command(&["-report_about", "WARNING"]);
     command(&["-iso_rr_pattern", "off", "-disk_pattern", "off"]);
     // The build syncs the image at its end, so xorriso need not. By default it would also check for
     // its end only once a second.
@@ -159,11 +153,8 @@ fn arguments(
     if let Some(boot_code) = boot_code {
         // The partition table makes firmware take the USB drive for a disk. It covers the whole
         // image.
-        command(&[
-            "-boot_image",
-            "isolinux",
-            &format!("system_area={boot_code}"),
-        ]);
+        let system_area = format!("system_area={boot_code}");
+        command(&["-boot_image", "isolinux", &system_area]);
         command(&["-boot_image", "isolinux", "partition_table=on"]);
     }
 
@@ -196,18 +187,9 @@ fn command_script(plan: &BuildPlan, directories: &[String], stage: &str) -> Stri
     for (index, added) in plan.added.iter().enumerate() {
         command(&["-map", &format!("{stage}/{index}"), &added.path]);
     }
+    let find_added = ["-find", "/", "-type", "f", "-pending_data"];
     for (verb, value) in [("chown", "0"), ("chgrp", "0"), ("chmod", "0644")] {
-        command(&[
-            "-find",
-            "/",
-            "-type",
-            "f",
-            "-pending_data",
-            "-exec",
-            verb,
-            value,
-            "--",
-        ]);
+        command(&[&find_added[..], &["-exec", verb, value, "--"]].concat());
     }
 
     for added in plan.added.iter().filter(|added| added.mode != 0o644) {

@@ -69,16 +69,9 @@ impl DebianSystem {
         directory: &Path,
         sources: Option<&Path>,
     ) -> Result<Self> {
-        let recipe = copy::hash_bytes(
-            [
-                DEBIAN_SUITE,
-                SOURCE_DATE_EPOCH,
-                FINISH_SCRIPT,
-                &DEBIAN_PACKAGES.join(","),
-            ]
-            .concat()
-            .as_bytes(),
-        );
+        let packages = DEBIAN_PACKAGES.join(",");
+        let inputs = [DEBIAN_SUITE, SOURCE_DATE_EPOCH, FINISH_SCRIPT, &packages];
+        let recipe = copy::hash_bytes(inputs.concat().as_bytes());
         let system = Self(directory.to_owned());
         let shown = directory.display();
         if fs::read_to_string(directory.join(RECIPE_FILE)).is_ok_and(|found| found == recipe) {
@@ -132,11 +125,8 @@ impl DebianSystem {
     /// are loaded.
     pub(crate) fn boot_modules(&self) -> Result<Vec<String>> {
         let mut names = Vec::new();
-        for entry in self
-            .0
-            .read_dir()
-            .with_context(|| format!("listing {}", self.0.display()))?
-        {
+        let listing = || format!("listing {}", self.0.display());
+        for entry in self.0.read_dir().with_context(listing)? {
             let name = PathBuf::from(entry?.file_name());
             if name.extension().is_some_and(|ending| ending == "ko") {
                 names.push(name.display().to_string());
@@ -201,13 +191,10 @@ fn install(runner: &dyn Runner, directory: &Path, sources: Option<&Path>) -> Res
     let pack =
         "exec tar2sqfs --quiet --no-xattr --compressor zstd --comp-extra level=7 \"$1\" <\"$2\"";
     let call = Command::new("sh").args(["-c", pack, "sh", &shown(&root), &shown(&tar)]);
-    runner
-        .run(
-            &call
-                .env("SOURCE_DATE_EPOCH", SOURCE_DATE_EPOCH)
-                .timeout(INSTALL_TIMEOUT),
-        )
-        .context("packing the root file system")?;
+    let call = call
+        .env("SOURCE_DATE_EPOCH", SOURCE_DATE_EPOCH)
+        .timeout(INSTALL_TIMEOUT);
+    runner.run(&call).context("packing the root file system")?;
     File::open(&root)?.sync_all()?;
     files::remove(&tar)
 }

@@ -143,11 +143,8 @@ fn make_boot_loader(runner: &dyn Runner, commands: &str, scratch: &Path) -> Resu
 }
 
 fn make_initrd(system: &DebianSystem, program: &[u8]) -> Result<Vec<u8>> {
-    let mut archive = [
-        cpio::directory("dev"),
-        cpio::char_device("dev/console", (5, 1)),
-    ]
-    .concat();
+    let mut archive = cpio::directory("dev");
+    archive.extend(cpio::char_device("dev/console", (5, 1)));
     archive.extend(cpio::small_file("init", 0o755, INIT_SCRIPT.as_bytes()));
     archive.extend(cpio::small_file("busybox", 0o755, &system.read("busybox")?));
     for name in system.boot_modules()? {

@@ -253,13 +253,13 @@ pub(crate) fn probe_iso(
         });
     } else {
         let selection = PackageSelection::for_image(image, &given, &args.without);
-        probes.push(probes::storage::probe_selection(selection));
+        probes.push(probes::probe_selection(selection));
         probes.extend(probes::run_probes(image, Some(given)).findings);
         probes.push(probes::probe_holes(image, &zeros, interrupt));
     }
 
     if original.recorded_sha256.is_some() {
-        probes.extend(probes::storage::probe_built_iso(&IsoImage::open(path)?));
+        probes.extend(probes::probe_built_iso(&IsoImage::open(path)?));
     }
     probes.sort_by_key(|finding| finding.probe);
 

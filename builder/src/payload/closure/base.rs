@@ -74,15 +74,10 @@ pub(crate) fn collect_owners(
             .and_then(|name| name.strip_suffix(".list"))
         {
             let package = package.split(':').next().unwrap_or_default();
-            for path in read_text(content)?
-                .lines()
-                .filter(|path| wanted.contains(path))
-            {
-                files
-                    .owners
-                    .entry(path.to_owned())
-                    .or_default()
-                    .push(package.to_owned());
+            let text = read_text(content)?;
+            for path in text.lines().filter(|path| wanted.contains(path)) {
+                let owners = files.owners.entry(path.to_owned()).or_default();
+                owners.push(package.to_owned());
             }
         }
         if name == "diversions" {
@@ -132,12 +127,8 @@ fn visit_entries<R: Read>(
             return Err(no_status_error());
         };
         let path = String::from_utf8_lossy(&entry.path_bytes()).into_owned();
-        let path = format!(
-            "/{}",
-            path.strip_prefix("./")
-                .unwrap_or(&path)
-                .trim_end_matches('/')
-        );
+        let relative = path.strip_prefix("./").unwrap_or(&path);
+        let path = format!("/{}", relative.trim_end_matches('/'));
         let is_directory = entry.header().entry_type().is_dir();
         if visit(&path, is_directory, &mut entry)?.is_break() {
             break;

@@ -74,16 +74,9 @@ fn download(runner: &dyn Runner, url: &str, directory: &Path) -> Result<Vec<u8>>
             .command()?
             .args(["-q", "download-file", url, &target])
     } else {
-        CURL.command()?.args([
-            "--fail",
-            "--silent",
-            "--show-error",
-            "--location",
-            "--output",
-            &target,
-            "--url",
-            url,
-        ])
+        CURL.command()?
+            .args(["--fail", "--silent", "--show-error", "--location"])
+            .args(["--output", &target, "--url", url])
     };
     let output = runner.output(&call.timeout(DOWNLOAD_TIMEOUT))?;
     if output.code != 0 {

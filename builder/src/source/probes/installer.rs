@@ -205,13 +205,11 @@ pub(crate) fn probe_perl(image: &IsoImage) -> Result<Verdict> {
         "/usr/bin/perl is not on the image, or it is empty"
     );
 
-    let versions: Vec<_> = image
+    let versions: BTreeSet<_> = image
         .children("/usr/share/perl")
         .chain(image.children("/usr/lib/perl"))
         .map(crate::formats::iso9660::IsoEntry::name)
         .filter(|name| name.starts_with(|c: char| c.is_ascii_digit()))
-        .collect::<BTreeSet<_>>()
-        .into_iter()
         .collect();
     let gtk: Vec<_> = image
         .entries()
@@ -220,7 +218,7 @@ pub(crate) fn probe_perl(image: &IsoImage) -> Result<Verdict> {
         .collect();
     let text = format!(
         "versions: {}; Gtk3.pm: {}; ours comes first by PERL5LIB",
-        list_or(&versions, "none"),
+        list_or(&Vec::from_iter(versions), "none"),
         list_or(&gtk, "none")
     );
     Ok((ProbeLevel::Ok, text))

@@ -10,7 +10,6 @@ mod kernel;
 mod layout;
 pub(super) mod pve3;
 pub(super) mod pve9;
-pub(crate) mod storage;
 
 use std::path::{Path, PathBuf};
 
@@ -22,6 +21,7 @@ use serde::Serialize;
 
 use crate::formats::iso9660::IsoImage;
 use crate::image::plan::{BootFiles, ByteRange};
+use crate::io::output::list_or;
 use crate::payload::local_debs;
 use crate::payload::local_debs::LocalDeb;
 use crate::payload::shipped::{OmittedProgram, PackageSelection};
@@ -90,6 +90,21 @@ impl ProbeResults {
         self.findings.push(ProbeFinding::new(probe, name, verdict));
     }
 
+    /// Adds the verdict of a probe that also finds something for the build, and returns that part.
+    fn add_with_part<T>(
+        &mut self,
+        probe: u8,
+        name: &'static str,
+        found: Result<(T, Verdict)>,
+    ) -> Option<T> {
+        let (part, verdict) = match found {
+            Ok((part, verdict)) => (Some(part), Ok(verdict)),
+            Err(error) => (None, Err(error)),
+        };
+        self.add(probe, name, verdict);
+        part
+    }
+
     /// An error with every fatal finding, if there is one.
     pub(crate) fn require_usable(&self) -> Result<()> {
         let mut fatal = Vec::new();
@@ -150,14 +165,6 @@ pub fn run_probes(image: &IsoImage, given: Option<Vec<LocalDeb>>) -> ProbeResult
     family::of(image).run_probes(image, given)
 }
 
-/// Splits the result of a probe into what a build needs of it and the verdict.
-fn split_result<T>(found: Result<(T, Verdict)>) -> (Option<T>, Result<Verdict>) {
-    match found {
-        Ok((part, verdict)) => (Some(part), Ok(verdict)),
-        Err(error) => (None, Err(error)),
-    }
-}
-
 fn probe_family(image: &IsoImage) -> Result<Verdict> {
     let family = family::require_supported(image)?;
     Ok((ProbeLevel::Ok, family.to_string()))
@@ -193,4 +200,39 @@ pub(crate) fn probe_holes(
     );
     let checked = damage::require_no_holes(image, zeros, interrupt);
     ProbeFinding::new(19, "holes", checked.map(|()| intact))
+}
+
+/// What `build` would add with this selection, and what the cluster would then lack.
+pub(crate) fn probe_selection(selection: Result<PackageSelection>) -> ProbeFinding {
+    let verdict = selection.map(|selection| describe_selection(&selection));
+    ProbeFinding::new(20, "storage and failover", verdict)
+}
+
+fn describe_selection(selection: &PackageSelection) -> Verdict {
+    let added = list_or(&selection.shipped_names(), "nothing");
+    let limitations = selection.limitations();
+    let level = if limitations.is_empty() {
+        ProbeLevel::Ok
+    } else {
+        ProbeLevel::Note
+    };
+    let mut sentences = vec![format!("`build` adds {added}")];
+    sentences.extend(limitations);
+    (level, sentences.join("; "))
+}
+
+/// What a cluster lacks that is installed from `built`, an ISO that `build` made. `None` if it
+/// lacks nothing.
+pub(crate) fn probe_built_iso(built: &IsoImage) -> Option<ProbeFinding> {
+    let without = [OmittedProgram::Moosefs, OmittedProgram::Keepalived];
+    let text = match PackageSelection::for_image(built, &[], &without) {
+        Ok(selection) => selection.limitations().join("; "),
+        Err(error) => format!("{error:#}"),
+    };
+    if text.is_empty() {
+        return None;
+    }
+
+    let verdict = Ok((ProbeLevel::Note, text));
+    Some(ProbeFinding::new(21, "this ISO as it was built", verdict))
 }

@@ -4,7 +4,6 @@ use anyhow::{Context, Result, anyhow};
 
 use super::{
     ProbeLevel, ProbeResults, Verdict, additions, initrd, installer, kernel, layout, probe_family,
-    split_result,
 };
 use crate::formats::iso9660::IsoImage;
 use crate::formats::isolinux;
@@ -40,37 +39,29 @@ pub(crate) fn run_probes(image: &IsoImage, given: Option<Vec<LocalDeb>>) -> Prob
     results.add(6, "search for the install media", Ok(media_search));
 
     let kernel_file = normal_label.and_then(|label| find_boot_file(label.kernel.as_deref()?));
-    let (kernel, verdict) = split_result(kernel::probe(image, kernel_file));
-    results.add(7, "kernel and package", verdict);
+    let kernel = kernel::probe(image, kernel_file);
+    results.kernel = results.add_with_part(7, "kernel and package", kernel);
     if let Some(given) = given {
         results.add(8, "packages", additions::probe_packages(image, given));
     }
     results.add(9, "memory", Ok(layout::probe_memory(image)));
     results.add(10, "perl", installer::probe_perl(image));
-    results.add(
-        11,
-        "writable places",
-        Ok(layout::probe_writable_paths(image)),
-    );
+    let writable = layout::probe_writable_paths(image);
+    results.add(11, "writable places", Ok(writable));
     let identity = (ProbeLevel::Ok, layout::describe_identity(image));
     results.add(17, "identity of the install media", Ok(identity));
 
-    let (overwritten, verdict) = split_result(match &boot {
+    let overwritten = match &boot {
         Some(boot) => additions::probe_additions(image, boot),
         None => Err(anyhow!(
             "not looked at, because the image has no boot loader"
         )),
-    });
-    results.add(18, "additions", verdict);
-    let (installer, verdict) = split_result(installer::probe(image));
-    results.add(0, "installer", verdict);
-    ProbeResults {
-        findings: results.findings,
-        boot,
-        kernel,
-        installer: installer.flatten(),
-        overwritten,
-    }
+    };
+    results.overwritten = results.add_with_part(18, "additions", overwritten);
+    let installer = results.add_with_part(0, "installer", installer::probe(image));
+    results.installer = installer.flatten();
+    results.boot = boot;
+    results
 }
 
 fn probe_boot_loader(

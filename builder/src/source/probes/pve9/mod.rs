@@ -7,7 +7,7 @@ use anyhow::{Result, ensure};
 pub(crate) use boot::checked_init;
 pub(crate) use installer::read_known_names;
 
-use super::{ProbeLevel, ProbeResults, Verdict, additions, layout, probe_family, split_result};
+use super::{ProbeLevel, ProbeResults, Verdict, additions, layout, probe_family};
 use crate::formats::iso9660::IsoImage;
 use crate::formats::squashfs::{NodeKind, Squashfs};
 use crate::image::plan::{BASE_SQUASHFS, ByteRange, INSTALLER_SQUASHFS};
@@ -37,8 +37,7 @@ pub(crate) fn run_probes(image: &IsoImage, given: Option<Vec<LocalDeb>>) -> Prob
     results.add(2, "compression", probe_squashfs_files(image));
     results.add(3, "boot loader", boot::probe_boot_loader(image));
     results.add(4, "boot from USB", boot::probe_usb_boot(image));
-    let (kernel, verdict) = split_result(boot::probe_kernel(image));
-    results.add(7, "kernel and package", verdict);
+    results.kernel = results.add_with_part(7, "kernel and package", boot::probe_kernel(image));
 
     // Unpacking the initrd takes about as long as copying the image.
     if let Some(given) = given {
@@ -47,18 +46,12 @@ pub(crate) fn run_probes(image: &IsoImage, given: Option<Vec<LocalDeb>>) -> Prob
     }
 
     results.add(17, "identity of the install media", probe_identity(image));
-    let (overwritten, verdict) = split_result(probe_additions(image));
-    results.add(18, "additions", verdict);
+    results.overwritten = results.add_with_part(18, "additions", probe_additions(image));
     results.add(22, "boot check", Ok(boot::probe_boot_check(image)));
     let names = installer::probe_names(image);
     results.add(23, "countries and time zones", names);
-    ProbeResults {
-        findings: results.findings,
-        boot: grub_boot::find_boot_files(image).ok(),
-        kernel,
-        installer: None,
-        overwritten,
-    }
+    results.boot = grub_boot::find_boot_files(image).ok();
+    results
 }
 
 fn probe_squashfs_files(image: &IsoImage) -> Result<Verdict> {
