@@ -77,7 +77,7 @@ impl AddedFile {
     }
 }
 
-/// A whole file, or a part of one, that stays on the disk because it is too large to keep in memory.
+/// A whole file, or a part of one, that stays on the disk because it is too large for memory.
 #[derive(Clone, Debug)]
 pub struct FileRange {
     pub(crate) path: PathBuf,

@@ -14,8 +14,8 @@ pub(crate) fn interruptible(interrupt: &Interrupt) -> HostRunner<'static> {
     uninterruptible().stopped_by(interrupt.cancel_token())
 }
 
-/// The `result` of interruptible work. After Ctrl-C its error is replaced by the interruption, which
-/// has caused it.
+/// The `result` of interruptible work. After Ctrl-C its error is replaced by the interruption,
+/// which has caused it.
 pub(crate) fn blame_interruption<T>(result: Result<T>, interrupt: &Interrupt) -> Result<T> {
     if result.is_err() {
         interrupt.check()?;

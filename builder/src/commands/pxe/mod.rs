@@ -68,7 +68,7 @@ fn create_directory(args: &PxeArgs, iso: &Path, out: &Path) -> Result<()> {
     ))
 }
 
-/// `pxe allow`: lets servers install, even those that have before. Returns the message for the user.
+/// `pxe allow`: lets servers install, even those that have before. Returns the user's message.
 fn allow_servers(args: &AllowArgs) -> Result<String> {
     let directory = NetbootDir::open(&args.directory)?;
     let macs: Vec<String> = args.macs.iter().map(Mac::to_string).collect();
