@@ -11,7 +11,7 @@ use std::io::{Read, Write};
 use std::os::fd::AsFd;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
-use std::process::{self, Stdio};
+use std::process;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
@@ -200,9 +200,9 @@ fn run_shell(terminal: &File) -> Result<()> {
     };
     process::Command::new("/bin/bash")
         .arg("-l")
-        .stdin(Stdio::from(open()?))
-        .stdout(Stdio::from(open()?))
-        .stderr(Stdio::from(open()?))
+        .stdin(open()?)
+        .stdout(open()?)
+        .stderr(open()?)
         .status()
         .context("starting /bin/bash")?;
     Ok(())

@@ -66,8 +66,7 @@ impl CronEntry {
             found => found.with_context(|| format!("reading {}", self.path))?,
         };
 
-        let text =
-            with_lines(&found, &[self.line], |_, line| self.compare_line(line)).unwrap_or(found);
+        let text = with_line(&found, self.line, |line| self.compare_line(line));
         Ok((!files::has_content(&path, &text, CRONTAB_MODE)).then_some(text))
     }
 
@@ -88,62 +87,47 @@ impl CronEntry {
 
 /// How a line in a crontab compares to a required one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum LineMatch {
+enum LineMatch {
     Identical,
     /// Has the same purpose but differs: our line after an edit, or an administrator's own.
     Changed,
     Unrelated,
 }
 
-/// The crontab with all `wanted` lines in it, or `None` if it needs no change.
+/// The crontab with the `wanted` line in it.
 ///
-/// If a line is present, only its duplicates are removed. Otherwise it replaces the first changed
-/// line, or else it is appended. `compare` compares a line with the wanted one at that index.
-pub fn with_lines(
-    text: &[u8],
-    wanted: &[&str],
-    compare: impl Fn(usize, &str) -> LineMatch,
-) -> Option<Vec<u8>> {
-    let mut lines: Vec<Vec<u8>> = text
-        .split_inclusive(|byte| *byte == b'\n')
-        .map(<[u8]>::to_vec)
-        .collect();
-    for (wanted_index, line) in wanted.iter().enumerate() {
-        let line_match =
-            |found: &Vec<u8>| match compare(wanted_index, &String::from_utf8_lossy(found)) {
-                // Cron ignores a last line without a newline, and takes a carriage return as part
-                // of the command.
-                LineMatch::Identical if !found.ends_with(b"\n") || found.ends_with(b"\r\n") => {
-                    LineMatch::Changed
-                }
-                line_match => line_match,
-            };
-
-        let wanted_line = format!("{line}\n").into_bytes();
-
-        let position_of = |wanted| lines.iter().position(|found| line_match(found) == wanted);
-        if let Some(position) = position_of(LineMatch::Identical) {
-            let is_duplicate = |found: &Vec<u8>| line_match(found) == LineMatch::Identical;
-            let all = std::mem::take(&mut lines).into_iter().enumerate();
-            lines = all
-                .filter(|(index, found)| *index == position || !is_duplicate(found))
-                .map(|(_, found)| found)
-                .collect();
-        } else if let Some(position) = position_of(LineMatch::Changed) {
-            lines[position] = wanted_line;
-        } else {
-            if let Some(last) = lines.last_mut().filter(|last| !last.ends_with(b"\n")) {
-                last.push(b'\n');
-            }
-            lines.push(wanted_line);
+/// If that line is present, only its duplicates are removed. Otherwise it replaces the first changed
+/// line, or else it is appended.
+fn with_line(text: &[u8], wanted: &str, compare: impl Fn(&str) -> LineMatch) -> Vec<u8> {
+    let line_match = |line: &[u8]| match compare(&String::from_utf8_lossy(line)) {
+        // Cron ignores a last line without a newline, and takes a carriage return as part of the
+        // command.
+        LineMatch::Identical if !line.ends_with(b"\n") || line.ends_with(b"\r\n") => {
+            LineMatch::Changed
         }
+        line_match => line_match,
+    };
+    let wanted = format!("{wanted}\n");
+    let mut lines: Vec<&[u8]> = text.split_inclusive(|byte| *byte == b'\n').collect();
+    let position_of = |kind| lines.iter().position(|line| line_match(line) == kind);
+
+    if let Some(first) = position_of(LineMatch::Identical) {
+        let mut later = lines.split_off(first + 1);
+        later.retain(|line| line_match(line) != LineMatch::Identical);
+        lines.extend(later);
+    } else if let Some(first) = position_of(LineMatch::Changed) {
+        lines[first] = wanted.as_bytes();
+    } else {
+        if text.last().is_some_and(|byte| *byte != b'\n') {
+            lines.push(b"\n");
+        }
+        lines.push(wanted.as_bytes());
     }
-    let new = lines.concat();
-    (new != text).then_some(new)
+    lines.concat()
 }
 
 /// The crontab without the lines that match `is_ours`, or `None` if there are none.
-pub fn without_lines(text: &[u8], is_ours: impl Fn(&str) -> bool) -> Option<Vec<u8>> {
+fn without_lines(text: &[u8], is_ours: impl Fn(&str) -> bool) -> Option<Vec<u8>> {
     let lines = text.split_inclusive(|byte| *byte == b'\n');
     let new = lines
         .filter(|line| !is_ours(&String::from_utf8_lossy(line)))
@@ -158,11 +142,12 @@ mod tests {
     use crate::testing::Tree;
 
     fn correct(text: &[u8]) -> Option<Vec<u8>> {
-        with_lines(text, &["ours a"], |_, line| match line.trim_end() {
+        let new = with_line(text, "ours a", |line| match line.trim_end() {
             "ours a" => LineMatch::Identical,
             line if line.starts_with("ours ") => LineMatch::Changed,
             _ => LineMatch::Unrelated,
-        })
+        });
+        (new != text).then_some(new)
     }
 
     #[test]

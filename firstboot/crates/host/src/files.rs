@@ -8,8 +8,7 @@
 )]
 
 mod fsync;
-mod pmxcfs_cache;
-mod pmxcfs_errors;
+mod pmxcfs;
 
 use std::fs::{File, Metadata, OpenOptions};
 use std::io::{BufReader, Read, Write};
@@ -22,10 +21,11 @@ use nix::fcntl::{Flock, FlockArg};
 use nix::sys::stat::{major, minor};
 use nix::unistd::Pid;
 use rustix::process::{FlockType, fcntl_getlk};
+use serde::Serialize;
 
 pub use self::fsync::sync_file;
-pub(crate) use self::pmxcfs_cache::is_only_cached;
-pub use self::pmxcfs_errors::{NO_QUORUM_MESSAGE, classify_write_error};
+pub(crate) use self::pmxcfs::is_only_cached;
+pub use self::pmxcfs::{NO_QUORUM_MESSAGE, classify_write_error};
 use super::outcome::ErrorClass;
 use super::{failpoint, modes};
 
@@ -241,6 +241,20 @@ pub fn write_if_changed(path: &Path, bytes: impl AsRef<[u8]>, mode: u32) -> Resu
     }
     write(path, bytes, mode)?;
     Ok(true)
+}
+
+/// Creates or removes an empty file, unless it is as wanted already.
+pub fn set_marker(path: &Path, is_set: bool) -> Result<()> {
+    match (is_set, path.exists()) {
+        (true, false) => write(path, "", 0o644),
+        (false, true) => remove(path),
+        _ => Ok(()),
+    }
+}
+
+/// As [`write()`], with `value` as indented JSON, for a file that people read too.
+pub fn write_json(path: &Path, value: &impl Serialize, mode: u32) -> Result<()> {
+    write(path, serde_json::to_string_pretty(value)? + "\n", mode)
 }
 
 /// Whether `path` is a plain file of `mode` that holds `bytes`.

@@ -24,11 +24,7 @@ pub fn require_entry(root: &Sysroot, name: &str, address: Ipv4Addr) -> Result<()
 
 fn resolve<'a>(text: &'a str, name: &str) -> Option<&'a str> {
     text.lines().find_map(|line| {
-        let mut fields = line
-            .split('#')
-            .next()
-            .unwrap_or_default()
-            .split_whitespace();
+        let mut fields = line.split('#').next()?.split_whitespace();
         let address = fields.next()?;
         fields.any(|field| field == name).then_some(address)
     })

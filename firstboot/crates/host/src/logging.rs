@@ -128,6 +128,13 @@ pub fn record_error(message: &str) {
     append(&Destination::current(), Level::Error, message);
 }
 
+/// As [`record_error`], for the failure of work that is tried again or can be done without.
+pub fn record_if_failed<T>(result: Result<T>) {
+    if let Err(error) = result {
+        record_error(&format!("{error:#}"));
+    }
+}
+
 /// Writes a warning to the file only, for work whose standard error is the console or a peer.
 pub fn record_warning(message: &str) {
     append(&Destination::current(), Level::Warn, message);

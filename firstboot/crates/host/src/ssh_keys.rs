@@ -6,6 +6,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
 use super::files;
+use super::system::Sysroot;
 
 pub const KEY_TYPES: [&str; 8] = [
     "ecdsa-sha2-nistp256",
@@ -118,6 +119,15 @@ pub fn merge_authorized_keys(text: &str, more: &str) -> String {
         files::ensure_final_newline(&mut merged);
     }
     merged
+}
+
+/// The text of each public host key of the machine at `root`.
+pub fn host_key_lines(root: &Sysroot) -> Vec<String> {
+    root.list_dir("/etc/ssh")
+        .into_iter()
+        .filter(|file| file.starts_with("ssh_host_") && file.ends_with("_key.pub"))
+        .filter_map(|file| root.read_trimmed(&format!("/etc/ssh/{file}")))
+        .collect()
 }
 
 #[cfg(test)]

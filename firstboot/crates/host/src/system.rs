@@ -3,6 +3,7 @@
 //! Tests substitute a directory for `/`, and a fake for the runner.
 
 use std::collections::BTreeMap;
+use std::fs::DirEntry;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -128,15 +129,8 @@ impl Sysroot {
 
     /// The sorted names in a directory; empty if it is missing or unreadable.
     pub fn list_dir(&self, absolute: &str) -> Vec<String> {
-        let entries = std::fs::read_dir(self.path(absolute))
-            .into_iter()
-            .flatten()
-            .flatten();
-        let mut names: Vec<String> = entries
-            .map(|entry| entry.file_name().to_string_lossy().into_owned())
-            .collect();
-        names.sort();
-        names
+        let entries = std::fs::read_dir(self.path(absolute));
+        sorted_names(entries.into_iter().flatten().flatten())
     }
 
     /// Parses a JSON file; `None` only if it is missing.
@@ -156,12 +150,7 @@ impl Sysroot {
     pub fn try_list_dir(&self, absolute: &str) -> Result<Vec<String>> {
         let listing = std::fs::read_dir(self.path(absolute)).and_then(Iterator::collect);
         let entries: Vec<_> = unless_missing(listing, absolute)?.unwrap_or_default();
-        let mut names: Vec<String> = entries
-            .iter()
-            .map(|entry| entry.file_name().to_string_lossy().into_owned())
-            .collect();
-        names.sort();
-        Ok(names)
+        Ok(sorted_names(entries))
     }
 
     /// Like [`Self::exists`], but fails if the file system cannot tell.
@@ -174,9 +163,7 @@ impl Sysroot {
     /// The last component of what a symbolic link points to.
     pub fn link_target_name(&self, absolute: &str) -> Option<String> {
         let target = std::fs::read_link(self.path(absolute)).ok()?;
-        target
-            .file_name()
-            .map(|name| name.to_string_lossy().into_owned())
+        Some(target.file_name()?.to_string_lossy().into_owned())
     }
 
     /// Whether the process in `pid_file` is running outside any container, and is called `name`.
@@ -222,6 +209,13 @@ impl Sysroot {
     pub fn exists(&self, absolute: &str) -> bool {
         self.try_exists(absolute).unwrap_or(false)
     }
+}
+
+fn sorted_names(entries: impl IntoIterator<Item = DirEntry>) -> Vec<String> {
+    let name_of = |entry: DirEntry| entry.file_name().to_string_lossy().into_owned();
+    let mut names: Vec<String> = entries.into_iter().map(name_of).collect();
+    names.sort();
+    names
 }
 
 fn unless_missing<T>(read: io::Result<T>, absolute: &str) -> Result<Option<T>> {

@@ -24,7 +24,7 @@ type EndCommand = Box<dyn FnOnce() -> Result<Output> + Send>;
 /// A running command with its standard input and output. On timeout or cancellation it is killed
 /// with its children, which ends its output. Dropping it is like [`RunningCommand::end`].
 pub struct RunningCommand {
-    input: Option<Box<dyn Write + Send>>,
+    input: Box<dyn Write + Send>,
     output: Box<dyn BufRead + Send>,
     exited: CancelToken,
     end: Option<EndCommand>,
@@ -39,7 +39,7 @@ impl RunningCommand {
         end: impl FnOnce() -> Result<Output> + Send + 'static,
     ) -> Self {
         Self {
-            input: Some(Box::new(input)),
+            input: Box::new(input),
             output: Box::new(output),
             exited,
             end: Some(Box::new(end)),
@@ -48,10 +48,7 @@ impl RunningCommand {
 
     /// The command's standard input.
     pub fn input(&mut self) -> impl Write {
-        self.input.as_mut().map_or_else(
-            || Box::new(std::io::sink()) as Box<dyn Write + '_>,
-            |input| Box::new(input),
-        )
+        &mut self.input
     }
 
     /// The command's standard output.
@@ -71,7 +68,8 @@ impl RunningCommand {
     }
 
     fn finish(&mut self) -> Result<Output> {
-        self.input = None;
+        // Dropping the pipe closes it.
+        self.input = Box::new(std::io::sink());
         self.end
             .take()
             .map_or_else(|| Ok(Output::default()), |end| end())

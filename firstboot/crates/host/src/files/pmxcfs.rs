@@ -1,8 +1,9 @@
-//! What the errors of pmxcfs mean (docs/dev/facts.md 15).
+//! What the errors of pmxcfs mean (docs/dev/facts.md 15), and when its answers are only cached.
 //!
 //! This is here and not in `cias_platform::pmxcfs`, because any path that is renamed or removed
 //! through [`super`] may lie below `/etc/pve`.
 
+use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
@@ -38,9 +39,23 @@ pub fn classify_write_error(path: &Path, error: io::Error) -> anyhow::Error {
     }
 }
 
+/// Where nodes rename and remove each other's files. pmxcfs's links and dot files are elsewhere.
+const SHARED_DIRECTORIES: [&str; 3] = ["etc/pve/local", "etc/pve/nodes", "etc/pve/priv"];
+
+/// Whether a file that `stat` has found is gone from pmxcfs. Unlike `stat`, `open` always asks it.
+///
+/// The kernel caches pmxcfs's answers for a second, so `stat` still finds a file that another node
+/// has just renamed or removed (docs/dev/facts-pve-9.md 6.2).
+pub(crate) fn is_only_cached(path: &Path) -> bool {
+    let is_shared = |parent: &Path| SHARED_DIRECTORIES.iter().any(|name| parent.ends_with(name));
+    path.ancestors().skip(1).any(is_shared)
+        && File::open(path).is_err_and(|error| error.kind() == ErrorKind::NotFound)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::testing::Tree;
 
     #[test]
     fn what_pmxcfs_answers_while_the_cluster_is_away_means_try_again() {
@@ -61,6 +76,25 @@ mod tests {
                 wanted,
                 "{path} {errno}"
             );
+        }
+    }
+
+    #[test]
+    fn a_file_that_another_node_has_removed_does_not_exist() {
+        // A dangling link behaves like such a file: `lstat` finds it, and `open` does not.
+        let tree = Tree::from_text(
+            "/etc/pve/nodes/a/qemu-server/101.conf -> gone\n\
+             /etc/pve/nodes/b/qemu-server/101.conf = memory: 32\n\
+             /etc/pve/local -> nodes/c\n",
+        );
+        for (path, exists) in [
+            ("/etc/pve/nodes/a/qemu-server/101.conf", false),
+            ("/etc/pve/nodes/b/qemu-server/101.conf", true),
+            ("/etc/pve/nodes/b", true),
+            ("/etc/pve/local", true),
+        ] {
+            assert_eq!(tree.root().exists(path), exists, "{path}");
+            assert_eq!(tree.root().try_exists(path).unwrap(), exists, "{path}");
         }
     }
 }
