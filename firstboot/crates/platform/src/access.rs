@@ -4,7 +4,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Result, ensure};
-use cias_host::files;
 use cias_host::runner::Command;
 use cias_host::system::Sysroot;
 
@@ -146,9 +145,6 @@ pub fn set_token_secret(root: &Sysroot, id: &str, secret: &str) -> Result<()> {
             .lines()
             .filter(|line| line.split(' ').next() != Some(id));
         let lines: Vec<&str> = others.chain([new_line.as_str()]).collect();
-        pmxcfs::write_shared(
-            &root.path(TOKEN_CFG),
-            files::encode_lossless(&lines.join("\n")),
-        )
+        pmxcfs::write_text(root, TOKEN_CFG, &lines.join("\n"))
     })
 }

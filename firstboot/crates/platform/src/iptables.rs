@@ -10,28 +10,23 @@ use cias_host::system::{Sysroot, System};
 
 use crate::Platform;
 
-/// The commands that print and change the rules.
-struct Backend {
-    save: Command,
-    restore: Command,
+fn save_command(root: &Sysroot) -> Command {
+    match Platform::of(root) {
+        Platform::Pve3 => Command::new("iptables-save"),
+        Platform::Pve9 => Command::new("iptables-legacy-save"),
+    }
 }
 
-fn backend(root: &Sysroot) -> Backend {
+fn restore_command(root: &Sysroot) -> Command {
     match Platform::of(root) {
-        Platform::Pve3 => Backend {
-            save: Command::new("iptables-save"),
-            restore: Command::new("iptables-restore"),
-        },
+        Platform::Pve3 => Command::new("iptables-restore"),
         // Without `--wait` it fails while `pve-firewall` has the lock.
-        Platform::Pve9 => Backend {
-            save: Command::new("iptables-legacy-save"),
-            restore: Command::new("iptables-legacy-restore").arg("--wait=2"),
-        },
+        Platform::Pve9 => Command::new("iptables-legacy-restore").arg("--wait=2"),
     }
 }
 
 pub fn is_installed(root: &Sysroot) -> bool {
-    let restore = backend(root).restore;
+    let restore = restore_command(root);
     ["/sbin", "/usr/sbin"]
         .iter()
         .any(|dir| root.exists(&format!("{dir}/{}", restore.program())))
@@ -39,7 +34,7 @@ pub fn is_installed(root: &Sysroot) -> bool {
 
 /// All rules of the table `filter`, each as a line that begins with `-A`.
 pub fn rules(system: &System) -> Result<Vec<String>> {
-    let save = backend(&system.root).save.args(["-t", "filter"]);
+    let save = save_command(&system.root).args(["-t", "filter"]);
     let saved = system.runner.run(&save)?.stdout;
     Ok(saved
         .lines()
@@ -51,7 +46,7 @@ pub fn rules(system: &System) -> Result<Vec<String>> {
 /// Applies all `lines` atomically, and leaves other rules alone.
 pub fn restore(system: &System, lines: &[String]) -> Result<()> {
     let text = format!("*filter\n{}\nCOMMIT\n", lines.join("\n"));
-    let command = backend(&system.root).restore.arg("--noflush").stdin(text);
+    let command = restore_command(&system.root).arg("--noflush").stdin(text);
 
     // iptables 1.4.14 takes no lock. If two processes change the table at once, one fails without
     // changing anything, so try twice.

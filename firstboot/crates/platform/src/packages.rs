@@ -3,7 +3,9 @@
 use std::path::Path;
 use std::time::Duration;
 
+use anyhow::Result;
 use cias_host::runner::Command;
+use cias_host::system::Sysroot;
 
 use crate::Platform;
 
@@ -49,6 +51,13 @@ pub fn parse_status(status: &str) -> impl Iterator<Item = DpkgPackage<'_>> {
             version: field(paragraph, "Version"),
             state: field(paragraph, "Status"),
         })
+}
+
+/// The version of `package` whose files are on the machine at `root`.
+pub(crate) fn version_of(root: &Sysroot, package: &str) -> Result<Option<String>> {
+    let status = root.read_text(DPKG_STATUS_FILE)?;
+    let found = parse_status(&status).find(|it| it.name == package && it.has_files());
+    Ok(found.map(|it| it.version.to_owned()))
 }
 
 fn field<'a>(paragraph: &'a str, key: &str) -> &'a str {

@@ -5,22 +5,20 @@
     reason = "the one place that writes to pmxcfs"
 )]
 
-mod probe;
 pub mod synthetic;
 
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
-use std::time::UNIX_EPOCH;
+use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{Context, Result};
 use cias_host::failpoint;
 pub(crate) use cias_host::files::NO_QUORUM_MESSAGE;
-use cias_host::files::classify_write_error;
+use cias_host::files::{classify_write_error, encode_lossless};
 use cias_host::outcome::ErrorClass;
-use cias_host::system::Sysroot;
-
-pub use self::probe::is_responsive;
+use cias_host::runner::Command;
+use cias_host::system::{Sysroot, System};
 
 pub const MOUNT_POINT: &str = "/etc/pve";
 
@@ -302,6 +300,12 @@ pub fn read_or_empty(root: &Sysroot, file: &str) -> Result<String> {
     Ok(text.unwrap_or_default())
 }
 
+/// Replaces a file with a `text` that came from [`read_or_empty`] or a like reader, and so may stand
+/// for bytes that are not UTF-8.
+pub(crate) fn write_text(root: &Sysroot, file: &str, text: &str) -> Result<()> {
+    write_shared(&root.path(file), encode_lossless(text))
+}
+
 /// Runs `work` under the cluster-wide lock that Proxmox VE calls `name`. While somebody else holds
 /// it, the error is [`ErrorClass::TryLater`].
 pub fn with_lock(root: &Sysroot, name: &str, work: impl FnOnce() -> Result<()>) -> Result<()> {
@@ -371,6 +375,20 @@ fn create_while_mounted(directory: &Path) -> io::Result<()> {
         }
     }
     Ok(())
+}
+
+/// Whether pmxcfs is mounted, and answers within `timeout`.
+pub fn is_responsive(system: &System, timeout: Duration) -> bool {
+    // A child process asks, because one that hangs there cannot exit. `statfs` is never cached, and
+    // the link needs a lookup, which can hang by itself. Its target may be missing, so any exit code will do.
+    let paths =
+        [MOUNT_POINT, LOCAL_NODE_LINK].map(|path| system.root.path(path).display().to_string());
+    let stat = Command::new("stat")
+        .arg("-f")
+        .args(paths)
+        .timeout(timeout)
+        .kill_grace(Duration::from_millis(100));
+    system.runner.output(&stat).is_ok() && is_mounted(&system.root)
 }
 
 #[cfg(test)]

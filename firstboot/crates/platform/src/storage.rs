@@ -34,11 +34,13 @@ pub struct Storage {
 }
 
 impl Storage {
+    pub fn property(&self, name: &str) -> Option<&str> {
+        self.properties.get(name).map(String::as_str)
+    }
+
     /// Whether a boolean property, such as `shared` or `disable`, is set.
     pub fn has_flag(&self, property: &str) -> bool {
-        self.properties
-            .get(property)
-            .is_some_and(|value| value != "0")
+        self.property(property).is_some_and(|value| value != "0")
     }
 
     /// Whether the storage is enabled, and not limited to other nodes.
@@ -49,15 +51,21 @@ impl Storage {
 
     /// The directory, for the types of storage that have one.
     pub fn directory(&self) -> Option<&str> {
-        self.properties.get("path").map(String::as_str)
+        self.property("path")
+    }
+
+    /// The subdirectory that an administrator has chosen for this type of `content`.
+    pub(crate) fn content_dir(&self, content: &str) -> Option<&str> {
+        let mut overrides = self.property("content-dirs")?.split(',');
+        overrides.find_map(|it| it.strip_prefix(content)?.strip_prefix('='))
     }
 
     /// Where the storage keeps its backups, if it has a directory.
     pub fn backup_directory(&self) -> Option<String> {
-        let overrides = self.properties.get("content-dirs");
-        let subdirectory = overrides
-            .and_then(|list| list.split(',').find_map(|it| it.strip_prefix("backup=")))
-            .map_or("dump", |it| it.trim_matches('/'));
+        let subdirectory = self
+            .content_dir("backup")
+            .unwrap_or("dump")
+            .trim_matches('/');
         let directory = self.directory()?.trim_end_matches('/');
         Some(format!("{directory}/{subdirectory}"))
     }

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use anyhow::{Context, Result};
-use cias_host::files;
 use cias_host::system::Sysroot;
 use cias_site::Network;
 
@@ -48,10 +47,7 @@ impl CephConf {
     pub(super) fn edit(root: &Sysroot, change: impl FnOnce(&Self) -> String) -> Result<()> {
         pmxcfs::with_lock(root, CONF_LOCK, || {
             let conf = Self::read(root)?.with_context(|| format!("{CEPH_CONF} is missing"))?;
-            pmxcfs::write_shared(
-                &root.path(CEPH_CONF),
-                files::encode_lossless(&change(&conf)),
-            )
+            pmxcfs::write_text(root, CEPH_CONF, &change(&conf))
         })
     }
 

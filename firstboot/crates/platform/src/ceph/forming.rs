@@ -22,7 +22,7 @@ use super::{
     CEPH_CONF, COMMAND_TIMEOUT, CephConf, Osd, OsdId, daemon_dir, pveceph, run, run_pveceph,
 };
 use crate::init::{self, ServiceAction};
-use crate::packages::{DPKG_STATUS_FILE, parse_status};
+use crate::packages::{self, DPKG_STATUS_FILE, parse_status};
 use crate::{apt, pmxcfs};
 
 const DAEMON_PACKAGES: [&str; 4] = ["ceph-mon", "ceph-mgr", "ceph-osd", "ceph-volume"];
@@ -86,12 +86,6 @@ pub fn installed_major(root: &Sysroot) -> Result<Option<u32>> {
         .with_context(|| format!("reading Ceph's version {version:?}"))
 }
 
-fn installed_version(root: &Sysroot, package: &str) -> Result<Option<String>> {
-    let status = root.read_text(DPKG_STATUS_FILE)?;
-    let found = parse_status(&status).find(|it| it.name == package && it.has_files());
-    Ok(found.map(|it| it.version.to_owned()))
-}
-
 /// A key begins with its type, which for aes256k is 2, or `Ag` in Base64.
 pub(super) fn has_aes256k_keys(root: &Sysroot) -> Result<bool> {
     Ok(pmxcfs::read_or_empty(root, ADMIN_KEYRING)?.contains("key = Ag"))
@@ -99,7 +93,7 @@ pub(super) fn has_aes256k_keys(root: &Sysroot) -> Result<bool> {
 
 /// Whether this node has a Ceph, as from old install media, that cannot read the cluster's keys.
 pub fn is_too_old_for_keys(root: &Sysroot) -> Result<bool> {
-    let version = installed_version(root, "ceph-mon")?;
+    let version = packages::version_of(root, "ceph-mon")?;
     Ok(version.is_some_and(|it| !knows_aes256k(&it)) && has_aes256k_keys(root)?)
 }
 
@@ -114,7 +108,7 @@ pub fn ensure_storage_library(system: &System) -> Result<()> {
 fn ensure_package(system: &System, need: PackageNeed) -> Result<()> {
     let PackageNeed { name, version } = need;
     let find_older = || -> Result<Option<String>> {
-        Ok(installed_version(&system.root, name)?.filter(|it| !need.is_met_by(it)))
+        Ok(packages::version_of(&system.root, name)?.filter(|it| !need.is_met_by(it)))
     };
     let Some(older) = find_older()? else {
         return Ok(());

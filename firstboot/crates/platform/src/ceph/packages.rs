@@ -2,7 +2,7 @@
 
 use cias_host::system::Sysroot;
 
-use crate::packages::{DPKG_STATUS_FILE, parse_status};
+use crate::packages;
 
 /// Each is the name of a program and of its package.
 const DAEMONS: [&str; 4] = ["ceph-mon", "ceph-mgr", "ceph-osd", "ceph-mds"];
@@ -33,14 +33,11 @@ pub(crate) fn objection(
     let Some(new_version) = new_version else {
         return Some(format!("apt would remove {package}: {REMEDY}"));
     };
-    let status = match root.read_text(DPKG_STATUS_FILE) {
-        Ok(status) => status,
+    let old_version = match packages::version_of(root, package) {
+        Ok(version) => version?,
         Err(error) => return Some(format!("the release of Ceph is unknown: {error:#}")),
     };
 
-    let old_version = parse_status(&status)
-        .find(|it| it.name == package && it.has_files())?
-        .version;
     (old_version.split('.').next() != new_version.split('.').next()).then(|| {
         format!(
             "apt would take Ceph from {old_version} to another major release, {new_version}: \

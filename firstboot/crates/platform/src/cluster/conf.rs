@@ -41,6 +41,10 @@ impl ClusterConf {
         self.nodes.iter().map(|node| node.name.clone()).collect()
     }
 
+    pub(super) fn has_node(&self, name: &str) -> bool {
+        self.nodes.iter().any(|node| node.name == name)
+    }
+
     /// The votes that the cluster expects, with those of a `QDevice`.
     pub fn total_votes(&self) -> u32 {
         self.votes_of(|_| true) + self.qdevice_votes

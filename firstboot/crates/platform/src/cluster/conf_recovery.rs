@@ -8,7 +8,6 @@
 use std::time::Duration;
 
 use anyhow::Result;
-use cias_host::files;
 use cias_host::outcome::ErrorClass;
 use cias_host::system::{Sysroot, System};
 use cias_host::wait::Wait;
@@ -48,18 +47,14 @@ pub fn restore_conf_with_quorum(system: &System) -> Result<()> {
 
     // A copy without this node would take it out of the cluster.
     let name = Members::read(root)?.unwrap_or_default().own_name;
-    if !super::of(root)
-        .parse_conf(&text)
-        .node_names()
-        .contains(&name)
-    {
+    if !super::of(root).parse_conf(&text).has_node(&name) {
         return Err(ErrorClass::Refused.error(format!(
             "{local} does not list the node {name}, so {shared} cannot be restored from it: \
              rewrite the file by hand, with the nodes that `pvecm nodes` shows"
         )));
     }
 
-    pmxcfs::write_shared(&root.path(shared), files::encode_lossless(&text))?;
+    pmxcfs::write_text(root, shared, &text)?;
     log::warn!(
         "{shared} was missing, because a `pvecm addnode` or `pvecm delnode` was cut off, and is there again as it was before: repeat that \
          command; a node that joins does so itself"
@@ -96,9 +91,6 @@ pub fn restore_conf_on_lone_node(system: &System) -> Result<()> {
     log::info!(
         "{shared} is missing, because an edit of it was cut off, and is put back from {source}"
     );
-    pmxcfs::write_shared(
-        &root.path(shared),
-        files::encode_lossless(&root.read_text(source)?),
-    )?;
+    pmxcfs::write_text(root, shared, &root.read_text(source)?)?;
     stack::restart_pmxcfs(system)
 }

@@ -13,7 +13,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use cias_host::files;
 use cias_host::outcome::ErrorClass;
-use cias_host::ssh_keys::PublicKeyLine;
+use cias_host::ssh_keys::{PublicKeyLine, host_key_lines};
 use cias_host::system::{Sysroot, System};
 
 use super::members::Members;
@@ -43,13 +43,13 @@ pub fn find_missing(root: &Sysroot) -> Result<Vec<String>> {
 
     let known_hosts = super::of(root).known_hosts_file(&name);
     let known = read_or_empty(root, &known_hosts)?;
-    let is_known = |own: &String| {
-        known
-            .lines()
-            .filter_map(PublicKeyLine::parse)
-            .any(|key| key.material == own)
-    };
-    if !own_host_keys(root).iter().any(is_known) {
+    let known_keys: Vec<_> = known.lines().filter_map(PublicKeyLine::parse).collect();
+    let is_known = |own: PublicKeyLine| known_keys.iter().any(|key| key.material == own.material);
+    let own_lines = host_key_lines(root);
+    let mut own_keys = own_lines
+        .iter()
+        .filter_map(|line| PublicKeyLine::parse(line));
+    if !own_keys.any(is_known) {
         missing.push(known_hosts);
     }
 
@@ -157,14 +157,4 @@ fn read_or_empty(root: &Sysroot, path: &str) -> Result<String> {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(String::new()),
         text => text.with_context(|| format!("reading {path}")),
     }
-}
-
-/// This node's public host keys, without type and comment.
-fn own_host_keys(root: &Sysroot) -> Vec<String> {
-    root.list_dir("/etc/ssh")
-        .into_iter()
-        .filter(|file| file.starts_with("ssh_host_") && file.ends_with("_key.pub"))
-        .filter_map(|file| root.read_trimmed(&format!("/etc/ssh/{file}")))
-        .filter_map(|line| PublicKeyLine::parse(&line).map(|key| key.material.to_owned()))
-        .collect()
 }

@@ -87,7 +87,7 @@ impl MembershipFiles {
             format!("belongs to a cluster with another {}", stack.key_file())
         } else if offered.version <= own.version {
             "is not newer".to_owned()
-        } else if !offered.node_names().iter().any(|name| name == me) {
+        } else if !offered.has_node(me) {
             format!("has no node {me}, so this node was removed")
         } else {
             return files::write(&root.path(path), files::encode_lossless(&self.conf), 0o644);

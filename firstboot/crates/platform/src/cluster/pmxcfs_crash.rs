@@ -27,13 +27,8 @@ pub fn record_mode(root: &Sysroot) -> Result<()> {
         return Ok(());
     }
 
-    let marker = root.path(LOCAL_MODE_MARKER);
     let is_local = words.any(|option| option.starts_with('-') && option.contains('l'));
-    match (is_local, marker.exists()) {
-        (true, false) => files::write(&marker, "", 0o644),
-        (false, true) => files::remove(&marker),
-        _ => Ok(()),
-    }
+    files::set_marker(&root.path(LOCAL_MODE_MARKER), is_local)
 }
 
 /// Whether pmxcfs has died while it served the cluster. This does not touch `/etc/pve`.

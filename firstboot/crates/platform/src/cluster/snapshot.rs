@@ -49,13 +49,8 @@ impl PmxcfsSnapshot {
                     directories.push(path + "/");
                 } else if metadata.is_file() {
                     let text = root.read_text(&pmxcfs::path(&path))?;
-                    files.insert(
-                        path,
-                        SnapshotFile {
-                            modified: metadata.mtime(),
-                            text,
-                        },
-                    );
+                    let modified = metadata.mtime();
+                    files.insert(path, SnapshotFile { modified, text });
                 }
             }
         }
@@ -80,11 +75,8 @@ impl PmxcfsSnapshot {
 
     /// When the saved snapshot last changed.
     pub fn saved_at(root: &Sysroot) -> Option<std::time::SystemTime> {
-        root.path(SAVED_SNAPSHOT_FILE.path())
-            .metadata()
-            .ok()?
-            .modified()
-            .ok()
+        let metadata = root.path(SAVED_SNAPSHOT_FILE.path()).metadata().ok()?;
+        metadata.modified().ok()
     }
 
     /// Saves the snapshot on this node, unless it has no ledger.

@@ -163,12 +163,8 @@ impl HaStatus {
 
     /// As [`Self::node_of`], unless the guest is stopped, and so is in no other guest's way.
     pub fn active_node_of(&self, id: u32) -> Option<&str> {
-        Some(
-            &self
-                .resource_of(id)
-                .filter(|it| it.state != "stopped")?
-                .node,
-        )
+        let resource = self.resource_of(id).filter(|it| it.state != "stopped")?;
+        Some(&resource.node)
     }
 
     fn resource_of(&self, id: u32) -> Option<&Resource> {

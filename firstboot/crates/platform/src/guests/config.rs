@@ -2,6 +2,7 @@
 //! guest can run.
 
 use std::collections::BTreeSet;
+use std::fs::DirEntry;
 use std::io::ErrorKind;
 
 use anyhow::{Context, Result};
@@ -134,16 +135,9 @@ pub fn guests_of_node(root: &Sysroot, node: &str, kind: GuestKind) -> Result<BTr
         entries => entries.with_context(|| format!("reading {directory}"))?,
     };
 
-    Ok(entries
-        .iter()
-        .filter_map(|entry| {
-            entry
-                .file_name()
-                .to_str()?
-                .strip_suffix(".conf")?
-                .parse()
-                .ok()
-        })
+    let names = entries.iter().map(DirEntry::file_name);
+    Ok(names
+        .filter_map(|name| name.to_str()?.strip_suffix(".conf")?.parse().ok())
         .collect())
 }
 
@@ -187,14 +181,9 @@ pub enum DiskSharing {
 
 impl DiskSharing {
     fn of(volumes: &[Volume]) -> Self {
-        let disks = || {
-            volumes
-                .iter()
-                .filter(|volume| volume.role == VolumeRole::Disk)
-        };
-        if !disks().any(Volume::is_local) {
+        if !disks(volumes).any(Volume::is_local) {
             Self::Shared
-        } else if disks().all(Volume::is_local) {
+        } else if disks(volumes).all(Volume::is_local) {
             Self::Local
         } else {
             Self::Mixed
@@ -330,11 +319,7 @@ impl GuestConfig {
 
         let volumes: Vec<_> = settings.entries().filter_map(to_volume).collect();
         let snapshot_lines = text.lines().skip(current_lines(text).count());
-        let disks = || {
-            volumes
-                .iter()
-                .filter(|volume| volume.role == VolumeRole::Disk)
-        };
+
         let devices =
             |names| numbered_settings(names).filter(|(_, device)| !is_device_of_every_node(device));
         let is_device_of_node = |disk: &Volume| {
@@ -365,7 +350,7 @@ impl GuestConfig {
                 .collect(),
             has_snapshots: text.lines().any(is_snapshot_header),
             disk_sharing: DiskSharing::of(&volumes),
-            disk_paths: disks()
+            disk_paths: disks(&volumes)
                 .filter(|disk| disk.storage.is_some())
                 .filter_map(|disk| disk.path.clone())
                 .collect(),
@@ -373,7 +358,7 @@ impl GuestConfig {
                 .map(|(key, _)| key.to_owned())
                 .collect(),
             is_bound_to_node: devices(&["hostpci", "virtiofs", "dev"]).next().is_some()
-                || disks().any(is_device_of_node),
+                || disks(&volumes).any(is_device_of_node),
             binding_keys: Vec::new(),
             starts_at_boot: settings.starts_at_boot(),
             is_template: settings.is_template(),
@@ -420,6 +405,10 @@ impl GuestConfig {
             ..Self::default()
         }
     }
+}
+
+fn disks(volumes: &[Volume]) -> impl Iterator<Item = &Volume> {
+    volumes.iter().filter(|it| it.role == VolumeRole::Disk)
 }
 
 /// Whether a device's `options` name the USB port of a SPICE client, or a path such as `/dev/net/tun`.

@@ -58,7 +58,7 @@ pub enum StartAttempts {
 
 impl StartAttempts {
     fn of(resource: &Storage) -> Self {
-        let value = |name| resource.properties.get(name).map_or("", String::as_str);
+        let value = |name| resource.property(name).unwrap_or_default();
         match (value("comment"), value("max_restart")) {
             (OWN_COMMENT | EARLIER_COMMENT, START_ATTEMPTS) => Self::Ours,
             (EARLIER_COMMENT, EARLIER_START_ATTEMPTS) => Self::OfEarlierRelease,
@@ -116,10 +116,7 @@ fn parse_resources(text: &str, rules: &str) -> BTreeMap<u32, HaResource> {
 }
 
 fn state_of(resource: &Storage) -> &str {
-    resource
-        .properties
-        .get("state")
-        .map_or("started", String::as_str)
+    resource.property("state").unwrap_or("started")
 }
 
 /// The first property of a `section` that is not known, as its line in the file.
@@ -227,7 +224,7 @@ fn change_resource(
         for (name, value) in changes {
             text = with_property(&text, id, name, value);
         }
-        pmxcfs::write_shared(&root.path(RESOURCES_FILE), files::encode_lossless(&text))
+        pmxcfs::write_text(root, RESOURCES_FILE, &text)
     })?;
     Ok(is_replaced)
 }

@@ -22,9 +22,7 @@ pub struct HaRule {
 
 impl HaRule {
     fn parse(name: String, section: &Storage) -> Self {
-        let items = |property: &str| {
-            split_list(section.properties.get(property).map_or("", String::as_str))
-        };
+        let items = |name: &str| split_list(section.property(name).unwrap_or_default());
         let with_priority = |item: &str| {
             let (node, priority) = item.split_once(':').unwrap_or((item, ""));
             (node.to_owned(), priority.parse().unwrap_or(0))
@@ -127,8 +125,7 @@ impl HaRules {
                 });
                 continue;
             }
-            let affinity = section.properties.get("affinity");
-            let is_negative = affinity.is_some_and(|it| it == "negative");
+            let is_negative = section.property("affinity") == Some("negative");
             match (section.kind.as_str(), is_negative) {
                 ("node-affinity", false) => rules.nodes.push(rule),
                 ("node-affinity", true) => rules.nodes.push(rule.inverted(&all_nodes)),

@@ -60,14 +60,8 @@ pub fn list_local(root: &Sysroot) -> Result<BTreeSet<String>> {
         else {
             continue;
         };
-        let overrides = storage
-            .properties
-            .get("content-dirs")
-            .map_or("", String::as_str);
-        let directory = overrides
-            .split(',')
-            .find_map(|it| it.strip_prefix("snippets="));
-        for file in root.try_list_dir(&format!("{path}/{}", directory.unwrap_or("snippets")))? {
+        let directory = storage.content_dir("snippets").unwrap_or("snippets");
+        for file in root.try_list_dir(&format!("{path}/{directory}"))? {
             names.insert(format!("{id}:snippets/{file}"));
         }
     }

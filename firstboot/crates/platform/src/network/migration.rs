@@ -2,7 +2,6 @@
 //! that an administrator's choice stays.
 
 use anyhow::Result;
-use cias_host::files;
 use cias_host::system::Sysroot;
 use cias_site::Network;
 
@@ -58,10 +57,7 @@ pub fn set(root: &Sysroot, wanted: Option<Network>) -> Result<()> {
     pmxcfs::with_lock(root, "file-datacenter_cfg", || {
         let text = pmxcfs::read_or_empty(root, DATACENTER_CFG)?;
         if let Some(new_text) = edit(&text, last_set(root)?, wanted) {
-            pmxcfs::write_shared(
-                &root.path(DATACENTER_CFG),
-                files::encode_lossless(&new_text),
-            )?;
+            pmxcfs::write_text(root, DATACENTER_CFG, &new_text)?;
         } else {
             log::info!("{DATACENTER_CFG} names a migration network already, which stays");
         }

@@ -135,10 +135,8 @@ impl PveFirewall {
 pub fn accept_command(direction: Direction, traffic: &Traffic, lan: Network) -> String {
     let what = traffic.as_arguments("--dport");
     format!(
-        "pvesh create /cluster/firewall/rules --enable 1 --type {} --action ACCEPT --source {}/{} --proto {what}",
-        direction.as_str(),
-        lan.base,
-        lan.prefix
+        "pvesh create /cluster/firewall/rules --enable 1 --type {} --action ACCEPT --source {lan} --proto {what}",
+        direction.as_str()
     )
 }
 

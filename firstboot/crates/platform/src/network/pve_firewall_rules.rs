@@ -4,7 +4,6 @@
 //! The file is edited directly, because `pvesh` would put a new rule before the administrator's.
 
 use anyhow::Result;
-use cias_host::files;
 use cias_host::system::Sysroot;
 use cias_site::Network;
 
@@ -51,7 +50,7 @@ pub fn update(root: &Sysroot, wanted: &[AcceptRule]) -> Result<()> {
         let is_administrators = record.is_empty() && pve_firewall::is_enabled(&text);
         if !is_administrators {
             let new_text = edit(&text, &record, wanted);
-            pmxcfs::write_shared(&root.path(&file), files::encode_lossless(&new_text))?;
+            pmxcfs::write_text(root, &file, &new_text)?;
             log::info!("firewall: updated the rules of CIAS in {file}");
         }
         // The record comes last, so that an interrupted change is repeated.
