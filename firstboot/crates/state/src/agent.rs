@@ -140,10 +140,7 @@ impl AgentState {
             files::create_dir(directory, 0o755)?;
         }
 
-        let mut text =
-            serde_json::to_vec_pretty(self).context("writing the agent's state as JSON")?;
-        text.push(b'\n');
-        files::write(&path, text, 0o600)
+        files::write_json(&path, self, 0o600)
     }
 
     /// The server that the file was begun on.
@@ -188,16 +185,17 @@ fn parse_and_validate(bytes: &[u8], hardware: &HardwareId) -> Result<AgentStateF
         Err(error) => AgentStateFile::Unusable(format!("{AGENT_STATE_FILE} is damaged ({error})")),
         Ok(state) if !state.belongs_to(hardware) => AgentStateFile::Unusable(format!(
             "{AGENT_STATE_FILE} is another machine's: found {}, wanted one of {}",
-            list_hardware_ids(&state.macs, state.serial.as_ref()),
-            list_hardware_ids(&hardware.macs, hardware.serial.as_ref())
+            list_hardware_ids(&state.hardware_id()),
+            list_hardware_ids(hardware)
         )),
         Ok(state) => AgentStateFile::Valid(state),
     })
 }
 
-fn list_hardware_ids(macs: &[String], serial: Option<&String>) -> String {
-    let ids: Vec<&str> = macs.iter().chain(serial).map(String::as_str).collect();
-    ids.join(", ")
+/// The server's MAC addresses and serial number, for a message.
+pub fn list_hardware_ids(hardware: &HardwareId) -> String {
+    let ids = hardware.macs.iter().chain(&hardware.serial);
+    ids.map(String::as_str).collect::<Vec<_>>().join(", ")
 }
 
 /// Accepts another server's file, after an administrator confirmed that its system disk moved here

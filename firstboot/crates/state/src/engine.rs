@@ -16,9 +16,7 @@ use crate::step::{Step, StepFinding};
 const BOOT_ID_FILE: &str = "/proc/sys/kernel/random/boot_id";
 
 pub fn current_boot_id(root: &Sysroot) -> Option<String> {
-    root.read_text(BOOT_ID_FILE)
-        .ok()
-        .map(|id| id.trim().to_owned())
+    root.read_trimmed(BOOT_ID_FILE)
 }
 
 /// A step and its position in its stage. [`run_stage`] attaches this to a step's error as context,

@@ -246,26 +246,20 @@ impl JournalState {
             return &mut self.stages[index];
         }
 
-        let index = self.stages.len();
-        self.stages.push(StageRecord {
+        self.stages.push_mut(StageRecord {
             name: name.to_owned(),
             progress: WorkProgress::Pending,
             reason: None,
             steps: Vec::new(),
             resumed: None,
-        });
-        &mut self.stages[index]
+        })
     }
 }
 
 /// Explains a read-only file system, the one error here that an administrator can do something
 /// about.
 fn explain_read_only_error(root: &Sysroot, error: anyhow::Error) -> anyhow::Error {
-    let is_read_only = error
-        .downcast_ref::<std::io::Error>()
-        .and_then(std::io::Error::raw_os_error)
-        == Some(nix::errno::Errno::EROFS as i32);
-    if !is_read_only {
+    if error.downcast_ref().map(std::io::Error::kind) != Some(ErrorKind::ReadOnlyFilesystem) {
         return error;
     }
 
@@ -356,10 +350,7 @@ impl Journal {
         let mut next = self.state.clone();
         change(&mut next);
         if next != self.state {
-            let mut text =
-                serde_json::to_vec_pretty(&next).context("writing the journal as JSON")?;
-            text.push(b'\n');
-            files::write(&self.root.path(JOURNAL_FILE), text, 0o644)?;
+            files::write_json(&self.root.path(JOURNAL_FILE), &next, 0o644)?;
             self.state = next;
         }
         Ok(())

@@ -124,8 +124,7 @@ impl TaskNode<'_> {
     }
 
     pub fn is_master(&self) -> Result<bool> {
-        let role = journal::read(self.root)?.and_then(|state| state.role);
-        Ok(MasterRole::of(self.root, role).is_master())
+        Ok(MasterRole::read(self.root)?.is_master())
     }
 
     /// Runs a command of this program in a process of its own.

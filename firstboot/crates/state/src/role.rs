@@ -3,11 +3,12 @@
 
 use std::time::Duration;
 
+use anyhow::Result;
 use cias_host::clock;
 use cias_host::system::Sysroot;
 use serde::Deserialize;
 
-use crate::journal::NodeRole;
+use crate::journal::{self, NodeRole};
 
 /// The election daemon's persistent state. The file exists once the nodes have begun to vote.
 pub const VOTES_FILE: &str = "/var/lib/cias/votes";
@@ -56,6 +57,12 @@ impl MasterRole {
         } else {
             Self::NotMaster
         }
+    }
+
+    /// The Master role of this node. Fails if its journal is unreadable.
+    pub fn read(root: &Sysroot) -> Result<Self> {
+        let role = journal::read(root)?.and_then(|state| state.role);
+        Ok(Self::of(root, role))
     }
 
     /// Does the node do the Master's work?

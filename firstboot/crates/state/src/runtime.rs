@@ -78,14 +78,11 @@ pub struct RuntimeStatus {
     #[serde(rename = "hopeless")]
     pub founder_obstacles: Vec<String>,
     /// Why this machine has stopped.
-    #[serde(default)]
     pub stopped: Option<String>,
     /// Why this node's state in the cluster is unknown.
-    #[serde(default)]
     #[serde(rename = "cluster")]
     pub cluster_problem: Option<String>,
     /// A machine outside this site that sends VRRP messages with the site's number.
-    #[serde(default)]
     #[serde(rename = "vrrp")]
     pub foreign_vrrp: Option<String>,
     /// What became of `cias run`, in one sentence.
@@ -161,10 +158,7 @@ impl RuntimeStatus {
 
     /// Publishes this status.
     pub fn write(&self, root: &Sysroot) -> Result<()> {
-        let mut text =
-            serde_json::to_vec_pretty(self).context("writing the agent's state as JSON")?;
-        text.push(b'\n');
-        files::write(&root.path(AGENT_STATUS_FILE), text, 0o644)
+        files::write_json(&root.path(AGENT_STATUS_FILE), self, 0o644)
     }
 
     /// What the agent does and hears, as a line of `cias status`.
