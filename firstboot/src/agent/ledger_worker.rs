@@ -18,7 +18,7 @@ use cias_election::founder::output::PendingRequest;
 use cias_election::founder::refusal::{REJOIN_INVITATION, version_refusal};
 use cias_host::files::NO_QUORUM_MESSAGE;
 use cias_host::interfaces;
-use cias_host::logging::record_error;
+use cias_host::logging::{record_error, record_if_failed};
 use cias_host::outcome::ErrorClass;
 use cias_host::ssh_keys::PublicKeyLine;
 use cias_host::system::{Sysroot, System};
@@ -195,9 +195,6 @@ impl LedgerWorker {
                 WorkerRequest::AssignIdentity(pending) => requests.push(pending),
             }
         }
-        if !wants_membership && requests.is_empty() {
-            return Vec::new();
-        }
 
         let membership = self.check_membership();
         let obstacle = match &membership {
@@ -300,12 +297,8 @@ impl LedgerWorker {
             _ => self.enter_into_ledger(&identity)?,
         }
 
-        if let Err(error) = self.confirm_joined_nodes(&ledger) {
-            record_error(&format!("{error:#}"));
-        }
-        if let Err(error) = self.with_system(conf_recovery::restore_conf_with_quorum) {
-            record_error(&format!("{error:#}"));
-        }
+        record_if_failed(self.confirm_joined_nodes(&ledger));
+        record_if_failed(self.with_system(conf_recovery::restore_conf_with_quorum));
         self.ensure_enrolment_runs(identity.address);
         Ok(Membership::Serving)
     }
@@ -372,18 +365,10 @@ impl LedgerWorker {
     /// Regains quorum if this founder is the only node. A failed attempt is repeated at the next
     /// check.
     fn regain_quorum(&self, cluster: &str, members: &Members, identity: &NodeIdentity) {
-        let done = self.with_system(|system| {
-            self.quorum_restorer.restore_if_alone(
-                system,
-                cluster,
-                members,
-                self.machine_id,
-                identity,
-            )
-        });
-        if let Err(error) = done {
-            record_error(&format!("{error:#}"));
-        }
+        let restorer = &self.quorum_restorer;
+        record_if_failed(self.with_system(|system| {
+            restorer.restore_if_alone(system, cluster, members, self.machine_id, identity)
+        }));
     }
 
     fn with_system<T>(&self, work: impl FnOnce(&System) -> T) -> T {

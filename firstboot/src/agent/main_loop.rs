@@ -16,16 +16,16 @@ use std::sync::mpsc::Sender;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use cias_election::founder::NonceSource;
 use cias_election::founder::frame::{DiscoveryFrame, DropReason, FrameCodec};
 use cias_election::founder::link::{EthernetLink, ReceiveOutcome, SendOutcome};
+use cias_election::founder::random_nonces;
 use cias_election::founder::rank::{DiscoveryPhase, FounderProgress};
 use cias_election::founder::state::{FounderElection, OwnProfile};
 use cias_election::founder::timing::DiscoveryTiming;
 use cias_election::founder::trailer::FrameTrailer;
 use cias_health::status::votes::ElectionStatus;
 use cias_host::interrupt::Interrupt;
-use cias_host::logging::record_error;
+use cias_host::logging::record_if_failed;
 use cias_host::system::Sysroot;
 use cias_host::{files, interfaces};
 use cias_notify::MailRateLimiter;
@@ -40,9 +40,9 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
 use super::job::Job;
 use super::ledger_worker::{LedgerClient, LedgerWorker};
-use super::notifier::{AgentNotice, Notifier};
+use super::notifier::{self, AgentNotice};
 use super::restart_trigger::RestartTrigger;
-use super::supervisor::{Supervisor, SupervisorHandle};
+use super::supervisor::Supervisor;
 use super::vip::VipState;
 
 /// How often the agent checks the link and publishes its status.
@@ -58,17 +58,12 @@ const MAX_FRAMES_PER_ITERATION: usize = 256;
 pub(super) struct AgentParts {
     pub(crate) restart_trigger: RestartTrigger,
     pub(crate) site: Site,
-    pub(crate) codec: FrameCodec,
-    pub(crate) trailer: FrameTrailer,
-    pub(crate) nonces: NonceSource,
-    pub(crate) is_pinned: bool,
+    /// How this server calls itself in its frames.
+    pub(crate) name: String,
     pub(crate) obstacles: Vec<String>,
     pub(crate) worker: LedgerWorker,
-    pub(crate) notifier: Notifier,
-    pub(crate) supervisor: Supervisor,
     /// This server's address, if it is a node already.
     pub(crate) held_address: Option<Ipv4Addr>,
-    pub(crate) vip: VipState,
 }
 
 #[expect(clippy::struct_excessive_bools, reason = "independent facts")]
@@ -77,7 +72,6 @@ pub(super) struct Agent<'a> {
     site: Site,
     restart_trigger: RestartTrigger,
     time_scale: u32,
-    reporter: Reporter<'a>,
     started: Instant,
     codec: FrameCodec,
     election: FounderElection,
@@ -91,7 +85,7 @@ pub(super) struct Agent<'a> {
     link: Option<EthernetLink>,
     ledger: LedgerClient,
     notices: Sender<AgentNotice>,
-    supervisor: SupervisorHandle,
+    supervisor: Supervisor,
     membership_checked_at: Option<Duration>,
     /// The agent has seen the cluster with quorum since it started.
     had_quorum: bool,
@@ -126,11 +120,17 @@ impl<'a> Agent<'a> {
     pub(super) fn new(
         root: &'a Sysroot,
         time_scale: u32,
-        reporter: Reporter<'a>,
         me: OwnProfile,
         saved: AgentState,
         parts: AgentParts,
     ) -> Result<Self> {
+        let site = parts.site;
+        let codec = FrameCodec::new(&site.secrets.key)?;
+        let trailer = FrameTrailer::new(&parts.name, &site)?;
+        let nonces = random_nonces()?;
+        let is_pinned = site.is_founder(&me.hardware);
+        let vip = VipState::start(&site)?;
+
         let (wake_receiver, wake_sender) =
             UnixStream::pair().context("making a pair of sockets")?;
         wake_receiver
@@ -145,10 +145,10 @@ impl<'a> Agent<'a> {
 
         let timing = DiscoveryTiming::default().sped_up(time_scale);
         let mut election =
-            FounderElection::new(me, timing, parts.nonces, fastrand::u64(..), Duration::ZERO);
-        election.set_trailer(parts.trailer);
+            FounderElection::new(me, timing, nonces, fastrand::u64(..), Duration::ZERO);
+        election.set_trailer(trailer);
         // A gateway VM cannot answer before there is a cluster.
-        if parts.site.role.wait_for_lan && parts.site.gateway.is_none() {
+        if site.role.wait_for_lan && site.gateway.is_none() {
             election.require_lan_sign();
         }
         if let Some(held) = parts.held_address {
@@ -172,21 +172,20 @@ impl<'a> Agent<'a> {
         );
         Ok(Self {
             root,
-            site: parts.site,
             restart_trigger: parts.restart_trigger,
             time_scale,
-            reporter,
             started: Instant::now(),
-            codec: parts.codec,
+            codec,
             election,
             saved,
             save_error: None,
-            is_pinned: parts.is_pinned,
+            is_pinned,
             obstacles: parts.obstacles,
             link: None,
             ledger,
-            notices: parts.notifier.start(),
-            supervisor: parts.supervisor.start(),
+            notices: notifier::start(root, &site, time_scale),
+            supervisor: Supervisor::start(root, &site, time_scale),
+            site,
             membership_checked_at: None,
             had_quorum: false,
             job: None,
@@ -196,7 +195,7 @@ impl<'a> Agent<'a> {
             is_run_unfinished: false,
             has_run_left_work: false,
             backoff: Backoff::default(),
-            vip: parts.vip,
+            vip,
             mailed: MailRateLimiter::default(),
             wake_receiver,
             wake_sender,
@@ -221,8 +220,7 @@ impl<'a> Agent<'a> {
 
         while !interrupt.cancel_token().is_cancelled() {
             if let Some(reason) = self.reason_to_restart() {
-                self.reporter
-                    .announce(&format!("ends, because {reason}: init starts the new one"));
+                self.announce(&format!("ends, because {reason}: init starts the new one"));
                 return Ok(());
             }
 
@@ -244,22 +242,25 @@ impl<'a> Agent<'a> {
         if let Some(job) = &self.job {
             job.stop();
         }
-        self.reporter.announce("ends, because it was told to");
+        self.announce("ends, because it was told to");
         Ok(())
+    }
+
+    fn announce(&self, message: &str) {
+        Reporter::new(self.root).announce(message);
     }
 
     /// Continues where the agent's last run ended.
     fn resume_from_saved_state(&mut self) -> Result<()> {
         let rank = self.election.rank();
-        self.reporter.announce(&format!(
+        self.announce(&format!(
             "begins as {} with priority {}",
             rank.phase.name(),
             rank.priority
         ));
 
         if let Some(stopped) = self.saved.stopped.clone() {
-            self.reporter
-                .announce(&format!("does nothing: {}", stopped.reason));
+            self.announce(&format!("does nothing: {}", stopped.reason));
             self.step_back(stopped.is_retired)?;
         } else if rank.phase == DiscoveryPhase::Offered {
             self.start_run_if_needed()?;
@@ -330,7 +331,7 @@ impl<'a> Agent<'a> {
         self.report_standoff(now);
         let has_no_possible_founder = self.election.has_no_possible_founder(now);
         if has_no_possible_founder && self.status.founder_obstacles.is_empty() {
-            self.reporter.announce(&format!(
+            self.announce(&format!(
                 "nobody here may create a cluster; this machine may not because {}",
                 self.obstacles.join("; ")
             ));
@@ -352,7 +353,7 @@ impl<'a> Agent<'a> {
             .as_ref()
             .is_some_and(|link| interfaces::has_carrier(self.root, link.name()));
         if has_carrier != self.status.carrier {
-            self.reporter.announce(if has_carrier {
+            self.announce(if has_carrier {
                 "the link is there"
             } else {
                 "the link is gone"
@@ -375,7 +376,7 @@ impl<'a> Agent<'a> {
             Ok(name) => {
                 self.link = EthernetLink::open(name)?;
                 if self.link.is_some() {
-                    self.reporter.announce(&format!("speaks on {name}"));
+                    self.announce(&format!("speaks on {name}"));
                     None
                 } else {
                     Some(format!("{name} went away"))
@@ -389,7 +390,7 @@ impl<'a> Agent<'a> {
         if let Some(reason) = &obstacle
             && obstacle != self.status.silence_reason
         {
-            self.reporter.announce(&format!("waits: {reason}"));
+            self.announce(&format!("waits: {reason}"));
         }
         self.status.silence_reason = obstacle;
         self.status.interface = self.link.as_ref().map(|link| link.name().to_owned());
@@ -455,8 +456,7 @@ impl<'a> Agent<'a> {
     /// Drops the link; the next periodic check opens another one.
     fn drop_link(&mut self) {
         if let Some(link) = self.link.take() {
-            self.reporter
-                .announce(&format!("{} went away or down", link.name()));
+            self.announce(&format!("{} went away or down", link.name()));
         }
     }
 
@@ -474,7 +474,7 @@ impl<'a> Agent<'a> {
             .is_none_or(|last| now >= last + VERSION_REPLY_INTERVAL);
         if may_answer && let DropReason::Version(version) = reason {
             if self.version_reply_at.is_none() {
-                self.reporter.announce(&format!(
+                self.announce(&format!(
 "another machine of the site speaks version {version} of the protocol, which this one does not know"
 ));
             }
@@ -531,10 +531,8 @@ impl<'a> Agent<'a> {
         }
 
         if self.status != self.published_status {
-            if let Err(error) = self.status.write(self.root) {
-                // A full /run must not keep a founder from sending.
-                record_error(&format!("{error:#}"));
-            }
+            // A full /run must not keep a founder from sending.
+            record_if_failed(self.status.write(self.root));
             cias_health::status::banner::refresh_in_background(self.root);
             self.published_status = self.status.clone();
         } else if with_counters && cias_health::status::banner::is_overwritten(self.root) {

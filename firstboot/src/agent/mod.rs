@@ -28,11 +28,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use cias_cluster::enrol;
-use cias_election::founder::frame::FrameCodec;
-use cias_election::founder::random_nonces;
 use cias_election::founder::rank::FounderProgress;
 use cias_election::founder::state::OwnProfile;
-use cias_election::founder::trailer::FrameTrailer;
 use cias_host::interrupt::Interrupt;
 use cias_host::outcome::ErrorClass;
 use cias_host::system::{Sysroot, System};
@@ -60,18 +57,9 @@ const AGENT_LOCK: &str = "/run/cias/agent.lock";
 /// How long the agent waits after an error before it ends and init starts it again.
 const DELAY_BEFORE_EXIT: Duration = Duration::from_mins(1);
 
-#[derive(Clone, Debug)]
-pub struct AgentOptions {
-    /// Where the files are; `/` except in tests.
-    pub root: Sysroot,
-    /// Divides all waits; 1 except in tests.
-    pub(crate) time_scale: u32,
-}
-
-/// Runs the agent until it is told to stop.
-pub fn run(options: &AgentOptions) -> Result<()> {
-    let root = &options.root;
-    if root.is_real() && options.time_scale != 1 {
+/// Runs the agent until it is told to stop. `time_scale` divides all waits, and is 1 except in tests.
+pub fn run(root: &Sysroot, time_scale: u32) -> Result<()> {
+    if root.is_real() && time_scale != 1 {
         return Err(ErrorClass::Refused.error(
             "--hurry is for tests, which name another directory with --root: on a machine, shorter waits could make two founders",
         ));
@@ -90,8 +78,9 @@ pub fn run(options: &AgentOptions) -> Result<()> {
     periodic::start(root);
     copier::start(root);
     watch::corosync::start(root);
-    let _vip_monitor = vip_monitor::start(root, options.time_scale);
-    let Err(error) = build_agent(options).and_then(|mut agent| agent.run(&interrupt)) else {
+    let _vip_monitor = vip_monitor::start(root, time_scale);
+    let Err(error) = build_agent(root, time_scale).and_then(|mut agent| agent.run(&interrupt))
+    else {
         return Ok(());
     };
 
@@ -128,13 +117,12 @@ fn wait_before_exit(interrupt: &Interrupt, can_work_now: impl Fn() -> bool) {
     }
 }
 
-fn build_agent(options: &AgentOptions) -> Result<main_loop::Agent<'_>> {
-    let root = &options.root;
+fn build_agent(root: &Sysroot, time_scale: u32) -> Result<main_loop::Agent<'_>> {
     let reporter = Reporter::new(root);
     let runner = cias_platform::programs::runner();
     let restart_trigger = restart_trigger::RestartTrigger::capture(root);
     let site = installed::load(root)?;
-    periodic::start_for_site(root, &site, options.time_scale);
+    periodic::start_for_site(root, &site, time_scale);
 
     let facts = ServerFacts::gather_with_rules(root, &runner, &site.network.ports);
     let shortcomings =
@@ -144,7 +132,7 @@ fn build_agent(options: &AgentOptions) -> Result<main_loop::Agent<'_>> {
     let hardware_id = facts.hardware_id();
     let state = journal::read(root)?.unwrap_or_default();
     hardware::require_same_server(&System::new(root.clone(), &runner), &facts, &state)?;
-    nic_watcher::start(root, &site, &facts, options.time_scale);
+    nic_watcher::start(root, &site, &facts, time_scale);
 
     let id = state
         .effective_machine_id(&hardware_id.macs)
@@ -183,7 +171,7 @@ fn build_agent(options: &AgentOptions) -> Result<main_loop::Agent<'_>> {
         root: root.clone(),
         site: site.clone(),
         machine_id: id,
-        time_scale: options.time_scale,
+        time_scale,
         serial: me.hardware.serial.clone(),
         release: me.release.clone(),
         enrolment_failure: std::sync::Mutex::default(),
@@ -192,45 +180,20 @@ fn build_agent(options: &AgentOptions) -> Result<main_loop::Agent<'_>> {
         quorum_restorer: cias_cluster::lone_quorum::LoneQuorumRestorer::default(),
         keep_enrolment_running: enrol::service::ensure_running,
     };
-    let notifier = notifier::Notifier {
-        root: root.clone(),
-        site: site.clone(),
-        time_scale: options.time_scale,
-    };
-    let supervisor = supervisor::Supervisor {
-        root: root.clone(),
-        site: site.clone(),
-        time_scale: options.time_scale,
-    };
 
     let offered_name = saved.offer.as_ref().map(|offer| &offer.name);
     let settled_name = state.identity.as_ref().map(|identity| &identity.name);
     let name = settled_name.or(offered_name).or(me.hardware.macs.first());
+    let offered_address = saved.offer.as_ref().map(|offer| offer.address);
     let parts = main_loop::AgentParts {
         restart_trigger,
-        codec: FrameCodec::new(&site.secrets.key)?,
-        trailer: FrameTrailer::new(name.map_or("", String::as_str), &site)?,
-        nonces: random_nonces()?,
-        is_pinned: site.is_founder(&me.hardware),
-        obstacles: candidacy.obstacles,
-        held_address: saved
-            .offer
-            .as_ref()
-            .map(|offer| offer.address)
-            .or(settled_address),
-        vip: vip::VipState {
-            address: site.network.vip,
-            arrival: vip::VipArrival::default(),
-            restarts: vip::restart_schedule(),
-            vrrp_listener: vrrp::VrrpListener::start(&site)?,
-            resuming: None,
-        },
-        worker,
-        notifier,
-        supervisor,
         site,
+        name: name.cloned().unwrap_or_default(),
+        obstacles: candidacy.obstacles,
+        worker,
+        held_address: offered_address.or(settled_address),
     };
-    main_loop::Agent::new(root, options.time_scale, reporter, me, saved, parts)
+    main_loop::Agent::new(root, time_scale, me, saved, parts)
 }
 
 /// Only one agent may run: two would send under the same machine ID.
@@ -251,13 +214,6 @@ mod tests {
 
     #[test]
     fn waits_are_not_shortened_on_a_real_machine() {
-        assert_fails(
-            run(&AgentOptions {
-                root: Sysroot::default(),
-                time_scale: 10,
-            }),
-            ErrorClass::Refused,
-            "",
-        );
+        assert_fails(run(&Sysroot::default(), 10), ErrorClass::Refused, "");
     }
 }

@@ -30,84 +30,70 @@ pub(crate) enum AgentNotice {
     Failed { reason: String, will_retry: bool },
 }
 
-pub(crate) struct Notifier {
-    pub(crate) root: Sysroot,
-    pub(crate) site: Site,
-    /// Divides all waits.
-    pub(crate) time_scale: u32,
+/// Starts the [`wait_monitor`], and the thread that sends. That ends when the sender is gone.
+/// `time_scale` divides all waits.
+pub(crate) fn start(root: &Sysroot, site: &Site, time_scale: u32) -> Sender<AgentNotice> {
+    wait_monitor::start(root, time_scale);
+    let (root, site) = (root.clone(), site.clone());
+    let (sender, receiver) = channel();
+    std::thread::spawn(move || run(root, &site, time_scale, &receiver));
+    sender
 }
 
-impl Notifier {
-    /// Starts the [`wait_monitor`], and the thread that sends. That ends when the sender is gone.
-    pub(crate) fn start(self) -> Sender<AgentNotice> {
-        wait_monitor::start(&self.root, self.time_scale);
-        let (sender, receiver) = channel();
-        std::thread::spawn(move || self.run(&receiver));
-        sender
-    }
-
-    fn run(&self, receiver: &Receiver<AgentNotice>) {
-        let runner = cias_platform::programs::runner();
-        let system = System::new(self.root.clone(), &runner);
-        let mut queue = QueueSender::new(self.time_scale);
-        loop {
-            queue.retry_due(&system, &self.site);
-            match receiver.recv_timeout(cias_notify::QUEUE_POLL_INTERVAL / self.time_scale) {
-                Ok(notice) => {
-                    for channel_name in self.send(&system, notice) {
-                        queue.record_failure(channel_name);
-                    }
+fn run(root: Sysroot, site: &Site, time_scale: u32, receiver: &Receiver<AgentNotice>) {
+    let runner = cias_platform::programs::runner();
+    let system = System::new(root, &runner);
+    let mut queue = QueueSender::new(time_scale);
+    loop {
+        queue.retry_due(&system, site);
+        match receiver.recv_timeout(cias_notify::QUEUE_POLL_INTERVAL / time_scale) {
+            Ok(notice) => {
+                for channel_name in send(&system, site, notice) {
+                    queue.record_failure(channel_name);
                 }
-                Err(RecvTimeoutError::Timeout) => {}
-                Err(RecvTimeoutError::Disconnected) => return,
             }
+            Err(RecvTimeoutError::Timeout) => {}
+            Err(RecvTimeoutError::Disconnected) => return,
         }
     }
+}
 
-    /// Sends one message, and returns the channels that did not accept it.
-    fn send(&self, system: &System, notice: AgentNotice) -> Vec<cias_notify::NotifyChannel> {
-        let site = &self.site;
-        let local_node = cias_notify::local_node(&self.root);
-        let event = match notice {
-            AgentNotice::ClusterCreated => match journal::read_identity(&self.root) {
-                Ok(identity) => Event::cluster_created(site, &identity),
-                Err(error) => {
-                    record_error(&format!("cannot report the new cluster: {error:#}"));
-                    return Vec::new();
-                }
-            },
-            AgentNotice::IdentityRefused(refusal, hardware) => {
-                let IdentityRefusal {
-                    to,
-                    reason,
-                    is_final,
-                    ..
-                } = refusal;
-                let hardware_ids: Vec<&str> = hardware
-                    .macs
-                    .iter()
-                    .chain(&hardware.serial)
-                    .map(String::as_str)
-                    .collect();
-                let machine = format!("Machine {to} ({})", hardware_ids.join(", "));
-                Event::identity_refused(site, &to.to_string(), &reason, is_final, &[machine])
+/// Sends one message, and returns the channels that did not accept it.
+fn send(system: &System, site: &Site, notice: AgentNotice) -> Vec<cias_notify::NotifyChannel> {
+    let local_node = cias_notify::local_node(&system.root);
+    let event = match notice {
+        AgentNotice::ClusterCreated => match journal::read_identity(&system.root) {
+            Ok(identity) => Event::cluster_created(site, &identity),
+            Err(error) => {
+                record_error(&format!("cannot report the new cluster: {error:#}"));
+                return Vec::new();
             }
-            AgentNotice::Rival(other) => Event::rival(site, &local_node, &other.to_string()),
-            AgentNotice::ForeignVrrp(reason) => Event::foreign_vrrp(site, &local_node, &reason),
-            AgentNotice::Stopped(reason) => {
-                Event::stopped(site, &local_node, &reason, &agent::stop_remedy())
+        },
+        AgentNotice::IdentityRefused(refusal, hardware) => {
+            let IdentityRefusal {
+                to,
+                reason,
+                is_final,
+                ..
+            } = refusal;
+            let machine = format!("Machine {to} ({})", agent::list_hardware_ids(&hardware));
+            Event::identity_refused(site, &to.to_string(), &reason, is_final, &[machine])
+        }
+        AgentNotice::Rival(other) => Event::rival(site, &local_node, &other.to_string()),
+        AgentNotice::ForeignVrrp(reason) => Event::foreign_vrrp(site, &local_node, &reason),
+        AgentNotice::Stopped(reason) => {
+            Event::stopped(site, &local_node, &reason, &agent::stop_remedy())
+        }
+        // `cias run` reports its own failures, so one with the same gist is not sent again.
+        AgentNotice::Failed { reason, will_retry } => {
+            let mut event = Event::step_failed(site, &local_node, "bring the node up", &reason);
+            if will_retry {
+                event = event.with_automatic_retry();
             }
-            // `cias run` reports its own failures, so one with the same gist is not sent again.
-            AgentNotice::Failed { reason, will_retry } => {
-                let mut event = Event::step_failed(site, &local_node, "bring the node up", &reason);
-                if will_retry {
-                    event = event.with_automatic_retry();
-                }
-                return cias_notify::send_event_rate_limited(system, site, event);
-            }
-        };
-        cias_notify::send_event(system, site, event)
-    }
+            return cias_notify::send_event_rate_limited(system, site, event);
+        }
+    };
+    cias_notify::send_event(system, site, event)
 }
 
 #[cfg(test)]
@@ -124,11 +110,6 @@ mod tests {
         let fake = Fake::default();
         let system = fake.on(tree.root());
         let site = example_site();
-        let notifier = Notifier {
-            root: tree.root(),
-            site: site.clone(),
-            time_scale: 1,
-        };
         let reported = Event::step_failed(
             &site,
             &cias_notify::local_node(&system.root),
@@ -141,9 +122,9 @@ mod tests {
             will_retry: true,
         };
 
-        notifier.send(&system, failed("step 2 of 4: b: no such disk"));
+        send(&system, &site, failed("step 2 of 4: b: no such disk"));
         assert_eq!(fake.lines().len(), 1);
-        notifier.send(&system, failed("vmbr0 does not come up"));
+        send(&system, &site, failed("vmbr0 does not come up"));
         assert_eq!(fake.lines().len(), 2);
     }
 }

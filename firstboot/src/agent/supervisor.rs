@@ -21,65 +21,58 @@ use cias_storage::moosefs::{daemon, steps};
 
 const SUPERVISION_INTERVAL: Duration = Duration::from_secs(15);
 
-pub(crate) struct Supervisor {
-    pub(crate) root: Sysroot,
-    pub(crate) site: Site,
-    /// Divides all waits.
-    pub(crate) time_scale: u32,
-}
-
 /// Receives the losses that the thread reports. The thread ends when this is dropped.
-pub(crate) struct SupervisorHandle {
+pub(crate) struct Supervisor {
     losses: Receiver<String>,
     _stop_on_drop: Sender<()>,
 }
 
-impl SupervisorHandle {
+impl Supervisor {
+    /// Starts the thread. `time_scale` divides all waits.
+    pub(crate) fn start(root: &Sysroot, site: &Site, time_scale: u32) -> Self {
+        let (root, site) = (root.clone(), site.clone());
+        let (stop_sender, stop_receiver) = channel();
+        let (loss_sender, losses) = channel();
+        std::thread::spawn(move || {
+            supervise(&stop_receiver, &loss_sender, time_scale, || {
+                find_missing(&root, &site)
+            });
+        });
+        Self {
+            losses,
+            _stop_on_drop: stop_sender,
+        }
+    }
+
     /// What was lost since the last call, if anything.
     pub(crate) fn latest_loss(&self) -> Option<String> {
         self.losses.try_iter().last()
     }
 }
 
-impl Supervisor {
-    pub(crate) fn start(self) -> SupervisorHandle {
-        let (stop_sender, stop_receiver) = channel();
-        let (loss_sender, losses) = channel();
-        std::thread::spawn(move || {
-            supervise(&stop_receiver, &loss_sender, self.time_scale, || {
-                self.find_missing()
-            });
-        });
-        SupervisorHandle {
-            losses,
-            _stop_on_drop: stop_sender,
-        }
+/// What is missing of all that `cias run` has set up. Nothing counts until that run is done,
+/// because the agent repeats its own unfinished run anyway.
+fn find_missing(root: &Sysroot, site: &Site) -> Result<Vec<String>> {
+    let state = journal::read(root)?.unwrap_or_default();
+    if was_run_killed(root, &state) {
+        return Ok(vec!["the rest of a killed `cias run`".to_owned()]);
     }
-
-    /// What is missing of all that `cias run` has set up. Nothing counts until that run is done,
-    /// because the agent repeats its own unfinished run anyway.
-    fn find_missing(&self) -> Result<Vec<String>> {
-        let state = journal::read(&self.root)?.unwrap_or_default();
-        if was_run_killed(&self.root, &state) {
-            return Ok(vec!["the rest of a killed `cias run`".to_owned()]);
-        }
-        if !is_supervised(&self.root, &state) {
-            return Ok(Vec::new());
-        }
-        let (Some(role), Some(identity)) = (state.role, &state.identity) else {
-            return Ok(Vec::new());
-        };
-
-        // Successful commands do not belong in the log four times a minute.
-        let runner = cias_platform::programs::quiet_runner();
-        let system = System::new(self.root.clone(), &runner);
-        let master_role = MasterRole::of(&self.root, Some(role));
-        let mut lost = steps::needed_repairs(&self.site, identity, master_role, &system)?;
-        if master_role == MasterRole::Elected && liveness::is_writable(&self.root) {
-            lost.extend(master_steps_not_yet_run(&self.site, &state, master_role));
-        }
-        Ok(lost)
+    if !is_supervised(root, &state) {
+        return Ok(Vec::new());
     }
+    let (Some(role), Some(identity)) = (state.role, &state.identity) else {
+        return Ok(Vec::new());
+    };
+
+    // Successful commands do not belong in the log four times a minute.
+    let runner = cias_platform::programs::quiet_runner();
+    let system = System::new(root.clone(), &runner);
+    let master_role = MasterRole::of(root, Some(role));
+    let mut lost = steps::needed_repairs(site, identity, master_role, &system)?;
+    if master_role == MasterRole::Elected && liveness::is_writable(root) {
+        lost.extend(master_steps_not_yet_run(site, &state, master_role));
+    }
+    Ok(lost)
 }
 
 /// The Master's steps that the last `cias run` lacked, because the node was not the Master then.
@@ -306,11 +299,7 @@ mod tests {
     #[test]
     fn a_killed_run_is_missing_but_not_one_that_works_or_was_ended_by_hand() {
         let tree = Tree::from_text("/proc/sys/kernel/random/boot_id = now\n/var/lib/cias/\n");
-        let supervisor = Supervisor {
-            root: tree.root(),
-            site: example_site(),
-            time_scale: 1,
-        };
+        let site = example_site();
         for (boot, losses) in [(None, 0), (Some("before"), 0), (Some("now"), 1)] {
             let mut at_work = journal::Journal::open(&tree.root()).unwrap();
             at_work
@@ -320,26 +309,26 @@ mod tests {
                     state.stage_mut(journal::PROVISION_STAGE).progress = WorkProgress::Working;
                 })
                 .unwrap();
-            assert_eq!(supervisor.find_missing().unwrap(), [""; 0]);
+            assert_eq!(find_missing(&tree.root(), &site).unwrap(), [""; 0]);
 
             drop(at_work);
-            assert_eq!(supervisor.find_missing().unwrap().len(), losses, "{boot:?}");
+            assert_eq!(
+                find_missing(&tree.root(), &site).unwrap().len(),
+                losses,
+                "{boot:?}"
+            );
         }
 
         // `cias end-services` has asked for quiet after the last of these runs was killed.
         put(&tree.root().path("/run/cias/services-ended"), "");
-        assert_eq!(supervisor.find_missing().unwrap(), [""; 0]);
+        assert_eq!(find_missing(&tree.root(), &site).unwrap(), [""; 0]);
     }
 
     #[test]
     fn nothing_counts_as_missing_before_cias_run_is_done() {
         let tree = Tree::from_text("/etc/hostname = n\n");
         let site = example_site();
-        let supervisor = Supervisor {
-            root: tree.root(),
-            site,
-            time_scale: 1,
-        };
-        assert_eq!(supervisor.find_missing().unwrap(), [""; 0]);
+
+        assert_eq!(find_missing(&tree.root(), &site).unwrap(), [""; 0]);
     }
 }

@@ -6,10 +6,12 @@ use std::net::Ipv4Addr;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use anyhow::Result;
 use cias_health::status::{NodeStatus, OverallState};
 use cias_host::interfaces;
 use cias_host::logging::record_error;
 use cias_host::system::{Sysroot, System};
+use cias_site::Site;
 use cias_state::backoff::{Backoff, RepairSchedule};
 use cias_state::journal::JournalState;
 use cias_storage::moosefs;
@@ -20,14 +22,24 @@ use super::vrrp::VrrpListener;
 pub(crate) struct VipState {
     pub(crate) address: Ipv4Addr,
     pub(crate) arrival: VipArrival,
-    pub(crate) restarts: RepairSchedule<()>,
+    restarts: RepairSchedule<()>,
     /// Listens for another site whose VRRP could take the VIP away from every node of this one.
     pub(crate) vrrp_listener: VrrpListener,
     /// The thread that resumes the metadata server.
-    pub(crate) resuming: Option<JoinHandle<()>>,
+    resuming: Option<JoinHandle<()>>,
 }
 
 impl VipState {
+    pub(crate) fn start(site: &Site) -> Result<Self> {
+        Ok(Self {
+            address: site.network.vip,
+            arrival: VipArrival::default(),
+            restarts: restart_schedule(),
+            vrrp_listener: VrrpListener::start(site)?,
+            resuming: None,
+        })
+    }
+
     /// Resumes the metadata server if the VIP has arrived, or if the mount has been without it for a
     /// while. This must not wait for a `cias run` or the supervisor: either may hang on the mount.
     pub(crate) fn resume_metadata_server(&mut self, root: &Sysroot, now: Duration) {
@@ -63,7 +75,7 @@ impl VipState {
 
 /// Paces the restarts of a metadata server that is down. The first delay leaves the supervisor time
 /// to repair it in the usual way.
-pub(crate) fn restart_schedule() -> RepairSchedule<()> {
+fn restart_schedule() -> RepairSchedule<()> {
     let backoff = Backoff::new(Duration::from_mins(1), Duration::from_mins(10));
     RepairSchedule::new(|()| Duration::from_secs(30), backoff)
 }

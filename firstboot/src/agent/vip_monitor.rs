@@ -7,7 +7,7 @@ use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
-use cias_host::logging::record_error;
+use cias_host::logging::record_if_failed;
 use cias_host::system::{Sysroot, System};
 use cias_master::keepalived_repair::{self, KeepalivedFault};
 use cias_master::role;
@@ -44,9 +44,7 @@ fn start_keepalived_repairer(root: Sysroot, time_scale: u32) -> Sender<()> {
 
         let runner = cias_platform::programs::runner();
         let system = System::new(root.clone(), &runner);
-        if let Err(error) = keepalived_repair::repair(&system, fault, expects_vip) {
-            record_error(&format!("{error:#}"));
-        }
+        record_if_failed(keepalived_repair::repair(&system, fault, expects_vip));
     })
 }
 

@@ -1,5 +1,6 @@
 //! Calls the function that implements the parsed command.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::Result;
@@ -37,16 +38,13 @@ pub fn dispatch(cli: Cli) -> Result<()> {
     let root = Sysroot::new(cli.root);
     cias_platform::programs::select_for(&root);
     match cli.command {
-        Command::Run(options) => run::run(&run::RunRequest {
+        Command::Run { stage, again } => run::run(&run::RunRequest {
             root,
-            stage: options.stage,
-            again: options.again,
+            stage,
+            again,
             show_banner: banner::show_after_run,
         }),
-        Command::Agent(options) => agent::run(&agent::AgentOptions {
-            root,
-            time_scale: options.hurry,
-        }),
+        Command::Agent { hurry } => agent::run(&root, hurry),
         Command::Plan(output) => {
             let planned = plan::plan(&root)?;
             print(output.json, &planned, || plan::format_plan(&planned))
@@ -63,65 +61,64 @@ pub fn dispatch(cli: Cli) -> Result<()> {
         Command::TestCrash { logged } => test_crash(&root, logged),
         Command::Guard { .. } => daemon::run(&root),
         Command::Steward => manager::run(&root),
-        Command::Witness(cli::WitnessArgs {
+        Command::Witness {
             key: Some(key),
             listen,
             ..
-        }) => witness::run(&key, listen),
-        Command::Witness(_) => print_line(&witness::key_of_site(&root)?),
-        Command::Promote(options) if options.alone => {
+        } => witness::run(&key, listen),
+        Command::Witness { .. } => print_line(&witness::key_of_site(&root)?),
+        Command::Promote { alone: true } => {
             print_line(&switch::promote_alone(&root, std::io::stdin().lock())?)
         }
-        Command::Promote(_) => transitions::handle_transition(&root, VipTransition::Gained),
+        Command::Promote { .. } => transitions::handle_transition(&root, VipTransition::Gained),
         Command::Demote => transitions::run_demote(&root),
-        Command::BackupGateway(options) => {
-            print_line(&backup::run(&root, Duration::from_mins(options.wait))?)
+        Command::BackupGateway { wait } => {
+            print_line(&backup::run(&root, Duration::from_mins(wait))?)
         }
         Command::ExportVms => print_line(&management_files::export::run(
             &root,
             role::ensure_is_master,
         )?),
-        Command::Switch(options) => print_line(&switch::switch(
-            &root,
-            options.node.as_deref(),
-            options.force,
-        )?),
-        Command::Dead(options) => print_line(&dead::run(
-            &root,
-            &options.node,
-            options.dry_run,
-            std::io::stdin().lock(),
-        )?),
+        Command::Switch { node, force } => {
+            print_line(&switch::switch(&root, node.as_deref(), force)?)
+        }
+        Command::Dead { node, dry_run } => {
+            print_line(&dead::run(&root, &node, dry_run, std::io::stdin().lock())?)
+        }
         Command::Thaw => print_line(&thaw::run(&root, std::io::stdin().lock())?),
         Command::RivalChunks(options) => cli::rival_chunks::run(&root, &options),
         Command::Release => print_line(&switch::release(&root)?),
         Command::Notify(cli::NotifyCommand::Test(output)) => notify_test(&root, output),
         Command::EndServices => power_cut::during_shutdown(&root, || shutdown::end_services(&root)),
-        Command::CheckMaster(options) if options.look => role::check_now(&root, options.keep),
-        Command::CheckMaster(_) => role::check(&root),
+        Command::CheckMaster { look: true, keep } => role::check_now(&root, keep),
+        Command::CheckMaster { .. } => role::check(&root),
         Command::WriteIssue => banner::restore(&root),
-        Command::Setup(options) => adopt::setup(&adopt::SetupRequest {
+        Command::Setup {
+            site,
+            yes,
+            keep_file,
+            priority,
+        } => adopt::setup(&adopt::SetupRequest {
             root,
-            site: options.site,
+            site,
             show_banner: banner::show_after_run,
-            yes: options.yes,
-            keep_file: options.keep_file,
-            priority: options.priority,
+            yes,
+            keep_file,
+            priority,
         }),
         Command::StartOver => print_line(&start_over::run(&root)?),
-        Command::Support(options) => {
-            let written = support::write_support_bundle(&support::SupportOptions {
-                root,
-                out: options.out,
-            })?;
-            print(options.json, &written, || {
-                support::bundle_path_line(&written)
-            })
+        Command::Support { out, json } => {
+            let written = support::write_support_bundle(&support::SupportOptions { root, out })?;
+            print(json, &written, || support::bundle_path_line(&written))
         }
         Command::Simulate(options) => simulate(&options),
         Command::Install => install(&root),
-        Command::Preinstall(args) => run_preinstall(args),
-        Command::Postinstall(args) => run_postinstall(args),
+        Command::Preinstall {
+            region,
+            answers,
+            dry_run,
+        } => run_preinstall(region, answers, dry_run),
+        Command::Postinstall { target, region } => run_postinstall(target, region),
     }
 }
 
@@ -205,21 +202,21 @@ fn install(root: &Sysroot) -> Result<()> {
     Ok(())
 }
 
-fn run_preinstall(args: cli::PreinstallArgs) -> Result<()> {
+fn run_preinstall(region: PathBuf, answers: PathBuf, dry_run: bool) -> Result<()> {
     let options = preinstall::PreinstallOptions {
-        region: args.region,
-        answers: args.answers,
-        dry_run: args.dry_run,
+        region,
+        answers,
+        dry_run,
         ..preinstall::PreinstallOptions::default()
     };
     unattended::preinstall(&options)?;
     Ok(())
 }
 
-fn run_postinstall(args: cli::PostinstallArgs) -> Result<()> {
+fn run_postinstall(target: PathBuf, region: PathBuf) -> Result<()> {
     let options = postinstall::PostinstallOptions {
-        target: args.target,
-        region: args.region,
+        target,
+        region,
         ..postinstall::PostinstallOptions::default()
     };
     // Each command goes to standard error, which is the installer's log.
@@ -232,10 +229,7 @@ fn run_postinstall(args: cli::PostinstallArgs) -> Result<()> {
 
 fn enrol(root: &Sysroot, command: cli::EnrolCommand) -> Result<()> {
     match command {
-        cli::EnrolCommand::Serve(options) => enrol_session::serve(&enrol_session::ServeRequest {
-            root: root.clone(),
-            time_scale: options.hurry,
-        }),
+        cli::EnrolCommand::Serve { hurry } => enrol_session::serve(root, hurry),
         cli::EnrolCommand::List(output) => {
             let list = manage::list(root)?;
             print(output.json, &list, || list.to_string())

@@ -2,8 +2,8 @@
 
 use anyhow::Result;
 use cias_host::system::{Sysroot, System};
+use cias_operations::run_operation;
 use cias_operations::storage::disk;
-use cias_operations::{run_cluster_operation, run_operation};
 use cias_state::shared_storage::SharedStorage;
 use cias_storage::ceph;
 use cias_storage::disks::DataDisks;
@@ -68,30 +68,16 @@ pub(super) fn dispatch(root: &Sysroot, command: DiskCommand) -> Result<()> {
             wipe,
             confirm,
         } => {
+            let disk = disk.trim_end_matches('/');
             let report = run_operation(root, "cias disk add", |local_node| {
-                disk::add(
-                    local_node,
-                    disk.trim_end_matches('/'),
-                    wipe,
-                    confirm.confirmation(),
-                )
+                disk::add(local_node, disk, wipe, confirm.confirmation())
             })?;
             print_report(confirm.output, &report)
         }
         DiskCommand::Remove { disk, confirm } => {
-            let report = run_cluster_operation(
-                root,
-                "cias disk remove",
-                confirm.confirmation(),
-                |local_node| {
-                    disk::remove(
-                        local_node,
-                        disk.trim_end_matches('/'),
-                        confirm.confirmation(),
-                    )
-                },
-            )?;
-            print_report(confirm.output, &report)
+            confirm.run(root, "disk remove", |local, confirmation| {
+                disk::remove(local, disk.trim_end_matches('/'), confirmation)
+            })
         }
     }
 }

@@ -63,7 +63,11 @@ Examples:
     List(OutputArgs),
     /// Serve one server that asks to join; the join key's forced command
     #[command(hide = true)]
-    Serve(ServeArgs),
+    Serve {
+        /// Divide all waits by N (for tests, with --root)
+        #[arg(long, hide = true, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=100))]
+        hurry: u32,
+    },
 }
 
 /// A server in the address ledger.
@@ -72,11 +76,4 @@ pub struct ServerArgs {
     /// The server's name, address, MAC address, serial number or machine id
     #[arg(value_name = "WHO")]
     pub(crate) who: String,
-}
-
-#[derive(Debug, Args)]
-pub struct ServeArgs {
-    /// Divide all waits by N (for tests, with --root)
-    #[arg(long, hide = true, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=100))]
-    pub hurry: u32,
 }

@@ -6,9 +6,6 @@ mod enrol;
 mod gateway;
 mod help;
 mod hook;
-mod install;
-mod master;
-mod notify;
 mod operations;
 mod print;
 mod recovery;
@@ -18,18 +15,17 @@ mod status_watch;
 mod update;
 
 use std::ffi::OsString;
-use std::net::SocketAddrV4;
+use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::path::{Path, PathBuf};
 
+use cias_election::master::wire::WITNESS_PORT;
 use cias_host::logging::Verbosity;
 use cias_host::outcome::EXIT_CODES_HELP;
 use cias_master::management_files::aliases;
+use cias_setup::node::BootStage;
 use clap::{Args, Parser, Subcommand};
 
 pub use enrol::EnrolCommand;
-pub use install::{PostinstallArgs, PreinstallArgs, RunArgs, SetupArgs};
-pub use master::{DeadArgs, PromoteArgs, SwitchArgs, WitnessArgs};
-pub use notify::NotifyCommand;
 pub use simulate::{SimulateArgs, SimulateCommand, SimulateElectorArgs};
 
 /// Sets up and operates a node of a Proxmox VE cluster
@@ -70,7 +66,17 @@ or another `cias run` is at work.
 Examples:
   cias run
   cias run --stage provision")]
-    Run(RunArgs),
+    Run {
+        /// Run one stage only
+        #[arg(long, value_enum)]
+        stage: Option<BootStage>,
+        /// Write the host name and network files again
+        ///
+        /// Without this option they are written only once, so that manual changes survive. The new
+        /// files take effect at the next reboot.
+        #[arg(long)]
+        again: bool,
+    },
     /// Show what `run` would do, and change nothing
     ///
     /// Prints every step with what it would do, or `nothing to do`. Needs root, because the site
@@ -125,7 +131,11 @@ or wrong; 6 the agent runs already.
 
 Examples:
   cias agent --help")]
-    Agent(AgentArgs),
+    Agent {
+        /// Divide all waits by N (for tests, with --root)
+        #[arg(long, hide = true, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=100))]
+        hurry: u32,
+    },
     /// Control which servers may join the cluster
     ///
     /// `enrol.mode` in site.toml says who may join: open (all servers of the site), window (those
@@ -183,7 +193,17 @@ missing or wrong; 5 its file of votes is damaged; 6 it runs already.
 Examples:
   cias witness --print-key
   cias witness --key witness.key")]
-    Witness(WitnessArgs),
+    Witness {
+        /// The file with the witness's key
+        #[arg(long, value_name = "FILE", required_unless_present = "print_key")]
+        key: Option<PathBuf>,
+        /// On a node, as root: print that key
+        #[arg(long, conflicts_with = "key")]
+        print_key: bool,
+        /// Where to listen; the nodes send to the default UDP port
+        #[arg(long, value_name = "ADDRESS:PORT", default_value_t = (Ipv4Addr::UNSPECIFIED, WITNESS_PORT).into())]
+        listen: SocketAddr,
+    },
     /// Become the Master without a majority, with --alone
     ///
     /// keepalived runs this without --alone when the VIP arrives, to take the Master's routes.
@@ -199,7 +219,14 @@ Exit codes: 0 done, or the address is not here; 1 a command failed;
 
 Examples:
   cias promote")]
-    Promote(PromoteArgs),
+    Promote {
+        /// Become the Master without a majority
+        ///
+        /// For the last node of a cluster whose other nodes are off for good. Says what it will do, and
+        /// asks you to type the cluster's name.
+        #[arg(long)]
+        alone: bool,
+    },
     /// Give up the Master's routes, after the VIP has left
     ///
     /// keepalived runs this. It removes what `cias promote` added and, in a cluster that does not
@@ -226,7 +253,11 @@ backup or another copy runs for longer than --wait says.
 Examples:
   cias backup-gateway
   cias backup-gateway --wait 0")]
-    BackupGateway(BackupGatewayArgs),
+    BackupGateway {
+        /// How many minutes to wait for a backup, and as long for another copy, up to a day
+        #[arg(long, value_name = "N", default_value_t = 720, value_parser = clap::value_parser!(u64).range(..=1440))]
+        wait: u64,
+    },
     /// On the Master, update the lists of addresses and guests
     ///
     /// Writes the cluster's addresses (cias-network.conf) and its guests with their nodes
@@ -258,7 +289,13 @@ Exit codes: 0 the node is the Master; 1 it did not take over; 3 no such node, or
 
 Examples:
   cias switch")]
-    Switch(SwitchArgs),
+    Switch {
+        /// Name or address of the new Master; by default this node
+        node: Option<String>,
+        /// Switch even if the node has priority 0 or is in maintenance, or a chunkserver is offline
+        #[arg(long)]
+        force: bool,
+    },
     /// Drop the raised priority that `cias switch` gave
     ///
     /// The Master stays the Master, unless its own priority is 0, but no longer takes the role back
@@ -285,7 +322,13 @@ or another name was typed; 6 there is no Master.
 
 Examples:
   cias dead pve-rack-a-1-2")]
-    Dead(DeadArgs),
+    Dead {
+        /// Name of the node that is off
+        node: String,
+        /// Only print the plan
+        #[arg(long)]
+        dry_run: bool,
+    },
     /// Resume this node's frozen VMs without a Master's grant
     ///
     /// A last resort for when the other nodes are off or unreachable. If another node has started
@@ -340,7 +383,14 @@ Examples:
     WriteIssue,
     /// Say whether this node may hold the VIP, or why not
     #[command(hide = true)]
-    CheckMaster(CheckMasterArgs),
+    CheckMaster {
+        /// Check in this process, however long it takes
+        #[arg(long, hide = true)]
+        look: bool,
+        /// Save the result for keepalived's health script
+        #[arg(long, hide = true, requires = "look")]
+        keep: bool,
+    },
     /// Show this server's hardware
     ///
     /// Prints hardware, NICs and disks, and what the server lacks to be a Master. Sizes are in MiB
@@ -369,7 +419,26 @@ and the agent goes on; 130 Ctrl-C.
 Examples:
   cias setup --site site.toml
   cias setup --yes")]
-    Setup(SetupArgs),
+    Setup {
+        /// The site file; by default /etc/cias/site.toml, or site.toml in this directory
+        #[arg(long, value_name = "FILE")]
+        site: Option<PathBuf>,
+        /// Begin without waiting for Enter
+        #[arg(long)]
+        yes: bool,
+        /// Leave the join key in the site file
+        ///
+        /// Without this option the key is removed from the site file, and from a separate file of
+        /// secrets, once this node has joined. A file on another file system, such as a USB drive, is
+        /// never changed.
+        #[arg(long)]
+        keep_file: bool,
+        /// This server's priority to become Master, from 0 (never) to 100
+        ///
+        /// It overrides role.priority of the site file, and is kept in /etc/cias/priority.
+        #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u8).range(..=100))]
+        priority: Option<u8>,
+    },
     /// Make a server that has never joined a new one again
     ///
     /// A server that got a name from a Master keeps all others from creating a cluster, and one
@@ -398,7 +467,14 @@ name is there.
 Examples:
   cias support
   cias support --out for-help.tar.gz --json")]
-    Support(SupportArgs),
+    Support {
+        /// Where to write the bundle; by default /root/cias-support-HOST-TIME.tar.gz
+        #[arg(long, value_name = "FILE")]
+        out: Option<PathBuf>,
+        /// Print path, size and manifest as JSON
+        #[arg(long)]
+        json: bool,
+    },
     /// Simulate discovery and elections on a faulty network
     ///
     /// Runs the real code that elects the founder and assigns addresses, while frames are lost,
@@ -425,10 +501,27 @@ Examples:
     Install,
     /// Choose the system disk, or refuse; clear it and write the answers
     #[command(hide = true)]
-    Preinstall(PreinstallArgs),
+    Preinstall {
+        /// The site's region
+        #[arg(long, value_name = "FILE", default_value = cias_site::region::REGION_PATH)]
+        region: PathBuf,
+        /// Where the answers go
+        #[arg(long, value_name = "FILE", default_value = "/tmp/cias/answers.json")]
+        answers: PathBuf,
+        /// Print the decision and change nothing
+        #[arg(long)]
+        dry_run: bool,
+    },
     /// Finish the installed system: password, site, log and marker
     #[command(hide = true)]
-    Postinstall(PostinstallArgs),
+    Postinstall {
+        /// Where the installed system is mounted
+        #[arg(long, value_name = "DIR", default_value = "/target")]
+        target: PathBuf,
+        /// The site's region
+        #[arg(long, value_name = "FILE", default_value = cias_site::region::REGION_PATH)]
+        region: PathBuf,
+    },
 }
 
 #[derive(Debug, Args)]
@@ -450,45 +543,29 @@ pub struct PageAddressArgs {
     pub address: Option<SocketAddrV4>,
 }
 
-#[derive(Debug, Args)]
-pub struct SupportArgs {
-    /// Where to write the bundle; by default /root/cias-support-HOST-TIME.tar.gz
-    #[arg(long, value_name = "FILE")]
-    pub out: Option<PathBuf>,
-    /// Print path, size and manifest as JSON
-    #[arg(long)]
-    pub json: bool,
-}
-
-#[derive(Debug, Args)]
-pub struct AgentArgs {
-    /// Divide all waits by N (for tests, with --root)
-    #[arg(long, hide = true, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=100))]
-    pub hurry: u32,
-}
-
-#[derive(Debug, Args)]
-pub struct BackupGatewayArgs {
-    /// How many minutes to wait for a backup, and as long for another copy, up to a day
-    #[arg(long, value_name = "N", default_value_t = 720, value_parser = clap::value_parser!(u64).range(..=1440))]
-    pub wait: u64,
-}
-
-#[derive(Debug, Args)]
-pub struct CheckMasterArgs {
-    /// Check in this process, however long it takes
-    #[arg(long, hide = true)]
-    pub look: bool,
-    /// Save the result for keepalived's health script
-    #[arg(long, hide = true, requires = "look")]
-    pub keep: bool,
-}
-
 #[derive(Clone, Copy, Debug, Args)]
 pub struct OutputArgs {
     /// Print JSON
     #[arg(long)]
     pub json: bool,
+}
+
+#[derive(Debug, Subcommand)]
+pub enum NotifyCommand {
+    /// Send a test message now, on every channel that the site file names
+    ///
+    /// Prints for each channel where the message went, and whether it was accepted or why not. Of a
+    /// webhook only the host is shown. For a mail, it waits up to 75 s for the answer of the relay,
+    /// and prints it. postfix keeps retrying a mail that was not accepted for now. Needs root.
+    #[command(after_long_help = "\
+Exit codes: 0 all channels accepted it; 1 not root, or a channel failed for good
+(a relay that answers 553, a webhook that answers 404); 3 /etc/cias/site.toml is
+missing or wrong; 6 a channel did not accept it now, or did not answer.
+
+Examples:
+  cias notify test
+  cias notify test --json")]
+    Test(OutputArgs),
 }
 
 /// Returns the arguments to parse. If the program was called through a link that has the name of
@@ -507,5 +584,6 @@ pub fn expand_script_name(argv: impl IntoIterator<Item = OsString>) -> Vec<OsStr
 
 #[cfg(test)]
 mod messages_tests;
+
 #[cfg(test)]
 mod tests;

@@ -11,6 +11,7 @@ use cias_operations::maintenance::{self, site_maintenance};
 use cias_operations::recovery::{rebuild, revert};
 use cias_operations::settings::{apply, chunkserver_auth, rotate};
 use cias_operations::storage::repair;
+use cias_operations::upgrades::finish;
 use cias_operations::upgrades::upgrade::{self, UpgradeOptions};
 use cias_operations::watch::{self, Watcher};
 use cias_operations::{
@@ -367,14 +368,16 @@ pub struct RepairArgs {
 
 impl ConfirmArgs {
     /// Runs the cluster-wide operation `name`, and prints its report.
-    fn run(
+    pub(super) fn run(
         self,
         root: &Sysroot,
         name: &str,
-        operation: impl FnOnce(&LocalNode) -> Result<OperationReport>,
+        operation: impl FnOnce(&LocalNode, Confirmation) -> Result<OperationReport>,
     ) -> Result<()> {
-        let command_line = format!("cias {name}");
-        let report = run_cluster_operation(root, &command_line, self.confirmation(), operation)?;
+        let confirmation = self.confirmation();
+        let report = run_cluster_operation(root, &format!("cias {name}"), confirmation, |local| {
+            operation(local, confirmation)
+        })?;
         print_report(self.output, &report)
     }
 
@@ -401,12 +404,14 @@ pub(super) fn dispatch(root: &Sysroot, operation: OperationCommand) -> Result<()
             mail,
             stay,
             confirm,
-        } => confirm.run(root, "leave", |local_node| {
-            leave::run(local_node, mail.clone(), stay, confirm.confirmation(), None)
+        } => confirm.run(root, "leave", |local, confirmation| {
+            leave::run(local, mail.clone(), stay, confirmation, None)
         }),
-        OperationCommand::Remove { node, confirm } => confirm.run(root, "remove", |local_node| {
-            remove::run(local_node, &node, confirm.confirmation())
-        }),
+        OperationCommand::Remove { node, confirm } => {
+            confirm.run(root, "remove", |local, confirmation| {
+                remove::run(local, &node, confirmation)
+            })
+        }
         OperationCommand::Revert {
             copy: None,
             confirm,
@@ -414,12 +419,12 @@ pub(super) fn dispatch(root: &Sysroot, operation: OperationCommand) -> Result<()
         OperationCommand::Revert {
             copy: Some(copy),
             confirm,
-        } => confirm.run(root, "revert", |local_node| {
-            revert::run(local_node, &copy, confirm.confirmation())
+        } => confirm.run(root, "revert", |local, confirmation| {
+            revert::run(local, &copy, confirmation)
         }),
         OperationCommand::Rebuild { without, confirm } => {
-            confirm.run(root, "rebuild", |local_node| {
-                rebuild::run(local_node, &without, confirm.confirmation())
+            confirm.run(root, "rebuild", |local, confirmation| {
+                rebuild::run(local, &without, confirmation)
             })
         }
         OperationCommand::Watch {
@@ -427,52 +432,43 @@ pub(super) fn dispatch(root: &Sysroot, operation: OperationCommand) -> Result<()
             dry_run,
             later,
             output,
-        } => run("watch", output, &|local_node| {
+        } => run("watch", output, &|local| {
             let later = Duration::from_mins(later.into());
-            watch::run(local_node, watcher, later, dry_run)
+            watch::run(local, watcher, later, dry_run)
         }),
         OperationCommand::Site(SiteCommand::Apply { file, confirm }) => {
-            confirm.run(root, "site apply", |local_node| {
-                apply::run(local_node, &file, confirm.confirmation())
+            confirm.run(root, "site apply", |local, confirmation| {
+                apply::run(local, &file, confirmation)
             })
         }
-        OperationCommand::Rotate { out, confirm } => confirm.run(root, "rotate", |local_node| {
-            let out = std::path::absolute(&out)?;
-            rotate::run(local_node, &out, confirm.confirmation())
-        }),
+        OperationCommand::Rotate { out, confirm } => {
+            confirm.run(root, "rotate", |local, confirmation| {
+                let out = std::path::absolute(&out)?;
+                rotate::run(local, &out, confirmation)
+            })
+        }
         OperationCommand::ChunkserverAuth { state, confirm } => {
-            confirm.run(root, "chunkserver-auth", |local_node| {
-                chunkserver_auth::run(
-                    local_node,
-                    matches!(state, OnOff::On),
-                    confirm.confirmation(),
-                )
+            confirm.run(root, "chunkserver-auth", |local, confirmation| {
+                chunkserver_auth::run(local, matches!(state, OnOff::On), confirmation)
             })
         }
         OperationCommand::Upgrade {
             finish: true,
             confirm,
             ..
-        } => confirm.run(root, "upgrade --finish", |local_node| {
-            cias_operations::upgrades::finish::run(local_node, confirm.confirmation())
-        }),
+        } => confirm.run(root, "upgrade --finish", finish::run),
         OperationCommand::Upgrade {
             package,
             force,
             stop_guests,
             confirm,
             ..
-        } => confirm.run(root, "upgrade", |local_node| {
+        } => confirm.run(root, "upgrade", |local, confirmation| {
             let options = UpgradeOptions {
                 is_forced: force,
                 stops_guests: stop_guests,
             };
-            upgrade::run(
-                local_node,
-                package.as_deref(),
-                options,
-                confirm.confirmation(),
-            )
+            upgrade::run(local, package.as_deref(), options, confirmation)
         }),
         OperationCommand::Update(args) => args.run(root),
         OperationCommand::Repair(args) => run_repair(root, &args),

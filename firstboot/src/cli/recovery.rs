@@ -59,14 +59,11 @@ pub struct RecoverArgs {
 impl RecoverArgs {
     pub(super) fn run(&self, root: &Sysroot) -> Result<()> {
         detect::refuse_with_ceph(root, ADVICE_FOR_CEPH)?;
-        let confirmation = self.confirm.confirmation();
         if self.accept {
-            let report =
-                run_cluster_operation(root, "cias recover --accept", confirmation, |local_node| {
-                    recover::accept(local_node, confirmation)
-                })?;
-            return print_report(self.confirm.output, &report);
+            return self.confirm.run(root, "recover --accept", recover::accept);
         }
+
+        let confirmation = self.confirm.confirmation();
 
         let report = run_cluster_operation(root, "cias recover", confirmation, |local_node| {
             recover::run(local_node, &self.options, confirmation)

@@ -10,7 +10,6 @@ use cias_platform::cluster::liveness;
 use cias_platform::network::pve_firewall::Traffic;
 use cias_platform::network::pve_firewall_rules::{self, AcceptRule};
 use cias_site::{Network, STATUS_PAGE_PORT, Site, installed, networks};
-use cias_state::journal;
 use cias_state::role::MasterRole;
 use cias_state::shared_storage::SharedStorage;
 use cias_storage::moosefs::web::WEB_VIEW_PORT;
@@ -26,8 +25,7 @@ const CEPH_TRAFFIC: [Traffic; 3] = [port(3300), port(6789), Traffic::Tcp(6800..=
 
 /// Does nothing unless this node is the Master, and has quorum.
 pub fn update(root: &Sysroot) -> Result<()> {
-    let role = journal::read(root)?.and_then(|state| state.role);
-    if !MasterRole::of(root, role).is_master() || !liveness::is_writable(root) {
+    if !MasterRole::read(root)?.is_master() || !liveness::is_writable(root) {
         return Ok(());
     }
     let site = installed::load(root)?;

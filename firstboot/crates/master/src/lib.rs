@@ -9,7 +9,6 @@ pub mod bring_up;
 mod default_route;
 pub mod enrol_session;
 pub mod firewall_rules;
-mod founder_address;
 pub mod keepalived;
 pub mod keepalived_repair;
 pub mod management_files;

@@ -1,13 +1,15 @@
 //! Which services of a node are stopped for which reason, and in which order.
 
 use anyhow::{Result, anyhow};
-use cias_cluster::enrol;
+use cias_cluster::{address_conflict, enrol};
+use cias_host::interfaces::{self, LocalAddress};
 use cias_host::outcome;
 use cias_host::system::System;
 use cias_platform::init::{self, ServiceAction};
+use cias_state::journal::{self, NodeRole};
 use cias_storage::moosefs;
 
-use crate::{founder_address, keepalived, wan_route};
+use crate::{keepalived, wan_route};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StopReason {
@@ -36,7 +38,7 @@ fn stop_steps(reason: StopReason) -> &'static [StopStep] {
         StopReason::GivingWay => &[
             keepalived::service::stop_keepalived,
             enrol::service::stop,
-            founder_address::release_founder_address,
+            release_founder_address,
             moosefs::shutdown::stop_master_services,
         ],
         StopReason::Removed => &[stop_cluster_services],
@@ -76,6 +78,20 @@ fn stop_cluster_services(system: &System) -> Result<()> {
         });
     }
     outcome::join_errors(results)
+}
+
+/// Removes the founder's address from this node, if it is a founder.
+fn release_founder_address(system: &System) -> Result<()> {
+    release_among(system, &interfaces::local_addresses())
+}
+
+fn release_among(system: &System, local_addresses: &[LocalAddress]) -> Result<()> {
+    let state = journal::read(&system.root)?.unwrap_or_default();
+    let (Some(NodeRole::Founder), Some(identity)) = (state.role, state.identity) else {
+        return Ok(());
+    };
+
+    address_conflict::release_address(system, identity.address, local_addresses)
 }
 
 #[cfg(test)]
@@ -123,5 +139,30 @@ pub(super) mod tests {
         let stopped =
             ["pveproxy", "cman", "pve-cluster"].map(|name| format!("invoke-rc.d {name} stop"));
         assert_eq!(fake.lines(), stopped);
+    }
+
+    #[test]
+    fn a_founder_gives_up_its_address_and_a_node_keeps_its_own() {
+        let on = |interface: &str, address: [u8; 4]| LocalAddress {
+            interface: interface.into(),
+            address: address.into(),
+            prefix: 8,
+        };
+        let local_addresses = [on("lo", [127, 0, 0, 1]), on("vmbr0", [10, 254, 0, 1])];
+        let deleted = vec!["ip addr del 10.254.0.1/8 dev vmbr0"];
+        for (role, address, wanted) in [
+            ("founder", "10.254.0.1", deleted),
+            ("founder", "10.254.0.2", vec![]),
+            ("node", "10.254.0.1", vec![]),
+        ] {
+            let journal = format!(
+                r#"{{"schema": 1, "role": "{role}", "place": {{"address": "{address}", "name": "n", "fqdn": "n.x"}}, "stages": []}}"#
+            );
+            let tree = Tree::from_text(&format!("/var/lib/cias/journal.json = {journal}\n"));
+            let fake = Fake::default();
+            let system = fake.on(tree.root());
+            release_among(&system, &local_addresses).unwrap();
+            assert_eq!(fake.lines(), wanted);
+        }
     }
 }

@@ -56,7 +56,7 @@ impl WanRoute {
     pub(crate) fn add(&self, runner: &dyn Runner) -> Result<()> {
         let wan_address = self.wan.address.to_string();
         for (network, source) in [(self.wan.network, Some(&wan_address)), (self.lan, None)] {
-            let route = format!("{}/{}", network.base, network.prefix);
+            let route = network.to_string();
             let mut command =
                 ip("route").args(["replace", &route, "dev", BRIDGE, "table", WAN_TABLE]);
             if let Some(source) = source {
@@ -66,19 +66,10 @@ impl WanRoute {
         }
 
         let router = self.router.to_string();
-        let default = [
-            "replace",
-            "default",
-            "via",
-            &router,
-            "dev",
-            BRIDGE,
-            "src",
-            &wan_address,
-            "table",
-            WAN_TABLE,
-        ];
-        runner.run(&ip("route").args(default))?;
+        let default_route = ip("route")
+            .args(["replace", "default", "via", &router, "dev", BRIDGE])
+            .args(["src", &wan_address, "table", WAN_TABLE]);
+        runner.run(&default_route)?;
 
         let sources = rule_sources(&runner.run(&ip("rule").arg("show"))?.stdout);
         let mut has_rule = false;
@@ -90,15 +81,8 @@ impl WanRoute {
             }
         }
         if !has_rule {
-            runner.run(&ip("rule").args([
-                "add",
-                "from",
-                &wan_address,
-                "table",
-                WAN_TABLE,
-                "priority",
-                WAN_TABLE,
-            ]))?;
+            let rule = ip("rule").args(["add", "from", &wan_address, "table", WAN_TABLE]);
+            runner.run(&rule.args(["priority", WAN_TABLE]))?;
         }
         Ok(())
     }

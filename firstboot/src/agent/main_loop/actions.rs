@@ -11,7 +11,7 @@ use cias_election::founder::rank::DiscoveryPhase;
 use cias_election::founder::refusal::RefusalCause;
 use cias_guests::local::autostart::CEPH_WAIT_MARKER;
 use cias_health::status::{NodeStatus, OverallState, is_journal_locked};
-use cias_host::logging::record_error;
+use cias_host::logging::record_if_failed;
 use cias_host::{clock, interfaces};
 use cias_machine::eligibility::PINNED_PRIORITY;
 use cias_master::ActionOutcome;
@@ -39,8 +39,7 @@ impl Agent<'_> {
             "{reason}; tried again in {} s",
             (delay * self.time_scale).as_secs()
         );
-        self.reporter
-            .announce(&format!("a Master refused this server: {refused}"));
+        self.announce(&format!("a Master refused this server: {refused}"));
         self.status.refused = Some(cias_site::escape_invisible(&refused));
 
         if let Some(master_version) = other_platform::master_version_in(cause) {
@@ -57,9 +56,7 @@ impl Agent<'_> {
         }
 
         // The next refusal tries again.
-        if let Err(error) = other_platform::record(self.root, master_version) {
-            cias_host::logging::record_error(&format!("{error:#}"));
-        }
+        record_if_failed(other_platform::record(self.root, master_version));
     }
 
     pub(super) fn apply_events(&mut self, events: Vec<DiscoveryEvent>) -> Result<()> {
@@ -70,7 +67,7 @@ impl Agent<'_> {
                 DiscoveryEvent::Elected => {
                     self.saved.elected = true;
                     self.saved.election_boot_id = engine::current_boot_id(self.root);
-                    self.reporter.announce("this machine creates the cluster");
+                    self.announce("this machine creates the cluster");
                     self.save_and_act()?;
                 }
                 DiscoveryEvent::Yielded(other) => {
@@ -81,8 +78,7 @@ impl Agent<'_> {
                 DiscoveryEvent::Retired(reason, RefusalCause::MayRejoin)
                     if !self.root.exists(pause::REJOIN_MARKER) =>
                 {
-                    self.reporter
-                        .announce(&cias_site::escape_invisible(&reason));
+                    self.announce(&cias_site::escape_invisible(&reason));
                     self.start_job(JobKind::RejoinAsNew)?;
                 }
                 DiscoveryEvent::Retired(reason, _) => {
@@ -98,8 +94,7 @@ impl Agent<'_> {
                     if ElectorView::read_last(self.root)
                         .is_some_and(|view| view.is_in_same_cluster(other)) => {}
                 DiscoveryEvent::Rival(other) => {
-                    self.reporter
-                        .announce(&format!("another founder or Master is there: {other}"));
+                    self.announce(&format!("another founder or Master is there: {other}"));
                     self.notify(AgentNotice::Rival(other));
                     self.status.rivals.push(other.to_string());
                 }
@@ -112,7 +107,7 @@ impl Agent<'_> {
                     self.saved.elected = false;
                     self.saved.offer = Some(SavedOffer::from(&offer));
                     self.status.refused = None;
-                    self.reporter.announce(&format!(
+                    self.announce(&format!(
                         "the Master at {} gave this server {} as {}",
                         offer.master, offer.address, offer.name
                     ));
@@ -123,8 +118,7 @@ impl Agent<'_> {
                 }
                 DiscoveryEvent::Confirmed => self.status.refused = None,
                 DiscoveryEvent::MasterMoved(master) => {
-                    self.reporter
-                        .announce(&format!("the Master is at {master} now"));
+                    self.announce(&format!("the Master is at {master} now"));
                     if let Some(offer) = &mut self.saved.offer {
                         offer.master = master;
                     }
@@ -132,7 +126,7 @@ impl Agent<'_> {
                 }
                 DiscoveryEvent::DuplicateId => {
                     if !self.status.has_duplicate_id {
-                        self.reporter.announce(
+                        self.announce(
 "another machine claims to be this one: two NICs have the same address, or a recorded frame is played back",
 );
                     }
@@ -144,7 +138,7 @@ impl Agent<'_> {
     }
 
     fn handle_phase_change(&mut self, phase: DiscoveryPhase) {
-        self.reporter.announce(&format!("is now {}", phase.name()));
+        self.announce(&format!("is now {}", phase.name()));
         log::debug!(
             "is now {}, because {}",
             phase.name(),
@@ -204,8 +198,7 @@ impl Agent<'_> {
 
     /// Stops this server. It sets nothing up any more, even after a restart.
     pub(super) fn stop(&mut self, stopped: StopReason) -> Result<()> {
-        self.reporter
-            .announce(&format!("STOPPED: {}", stopped.reason));
+        self.announce(&format!("STOPPED: {}", stopped.reason));
         let notice = AgentNotice::Stopped(stopped.reason.clone());
 
         if let Some(job) = &self.job {
@@ -232,13 +225,13 @@ impl Agent<'_> {
             Ok(None) => {}
             Ok(Some(offset)) => {
                 let direction = if offset > 0 { "behind" } else { "ahead of" };
-                self.reporter.announce(&format!(
+                self.announce(&format!(
                     "the clock was {} s {direction} the Master's and was set",
                     offset.unsigned_abs()
                 ));
                 self.saved.hardware_clock_pending = true;
             }
-            Err(error) => self.reporter.announce(&format!("warning: {error:#}")),
+            Err(error) => self.announce(&format!("warning: {error:#}")),
         }
     }
 
@@ -271,7 +264,7 @@ impl Agent<'_> {
             Err(error) => {
                 let reason = format!("{error:#}");
                 if self.save_error.as_ref() != Some(&reason) {
-                    self.reporter.announce(&format!(
+                    self.announce(&format!(
                         "nothing is begun before it can be remembered, and that failed: {reason}"
                     ));
                 }
@@ -294,7 +287,7 @@ impl Agent<'_> {
             && self.job.is_none()
             && self.journal_status()?.state != OverallState::Done
         {
-            self.reporter.announce("runs `cias run`");
+            self.announce("runs `cias run`");
             self.start_job(JobKind::BringUp {
                 stepped: self.saved.hardware_clock_pending,
             })?;
@@ -340,8 +333,7 @@ impl Agent<'_> {
         };
         if self.retry_at.is_none() || is_retry_for_guests()? {
             self.retry_at = None;
-            self.reporter
-                .announce(&format!("{lost} is to be done again: runs `cias run`"));
+            self.announce(&format!("{lost} is to be done again: runs `cias run`"));
             self.start_job(JobKind::Repair)?;
         }
         Ok(())
@@ -376,8 +368,7 @@ impl Agent<'_> {
         let boot = engine::current_boot_id(self.root);
         let should_retry = self.vip.arrival.take_pending_run(&journal, boot.as_deref());
         if should_retry {
-            self.reporter
-                .announce("the Master's address has come, so that what waits goes on");
+            self.announce("the Master's address has come, so that what waits goes on");
             self.start_run_if_needed()?;
         }
         Ok(())
@@ -390,8 +381,7 @@ impl Agent<'_> {
         if let Some(description) = &conflict
             && conflict != self.status.foreign_vrrp
         {
-            self.reporter
-                .announce(&format!("{description}: {FOREIGN_VRRP_REMEDY}"));
+            self.announce(&format!("{description}: {FOREIGN_VRRP_REMEDY}"));
         }
         if let Some(description) = &conflict
             && self.election.rank().is_founder()
@@ -419,9 +409,7 @@ impl Agent<'_> {
             return;
         }
         self.saved.hardware_clock_pending = false;
-        if let Err(error) = self.saved.write(self.root) {
-            record_error(&format!("{error:#}"));
-        }
+        record_if_failed(self.saved.write(self.root));
     }
 
     /// Schedules a retry, unless this server has stopped, and returns the delay.
@@ -498,7 +486,7 @@ impl Agent<'_> {
         };
 
         if self.status.run_outcome.as_ref() != Some(&message) {
-            self.reporter.announce(&message);
+            self.announce(&message);
         }
         self.status.run_outcome = Some(message);
         self.is_run_unfinished = is_unfinished;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use cias_cluster::address_conflict;
 use cias_host::files;
-use cias_host::logging::record_error;
+use cias_host::logging::{record_error, record_if_failed};
 use cias_site::installed::SITE_FILE;
 
 use super::Agent;
@@ -55,10 +55,9 @@ impl Agent<'_> {
                 "it has heard a cluster of this site: power its nodes on, or if it is gone for good, run `cias start-over`".to_owned(),
             );
         } else if !self.election.rank().may_create_cluster {
+            let marker = self.root.path(CLUSTER_HEARD_MARKER);
             // The next check tries again.
-            if let Err(error) = files::write(&self.root.path(CLUSTER_HEARD_MARKER), "", 0o644) {
-                record_error(&format!("{error:#}"));
-            }
+            record_if_failed(files::write(&marker, "", 0o644));
         }
     }
 

@@ -47,7 +47,7 @@ impl Agent<'_> {
                 let message =
                     format!("it cannot tell yet whether anything was begun here: {error:#}");
                 if self.status.run_outcome.as_ref() != Some(&message) {
-                    self.reporter.announce(&message);
+                    self.announce(&message);
                 }
                 self.status.run_outcome = Some(message);
                 self.is_run_unfinished = false;
@@ -72,7 +72,7 @@ impl Agent<'_> {
             self.status.run_outcome = None;
             let message = self.pending_yield.take();
             if !is_begun && let Some(message) = message {
-                self.reporter.announce(&message);
+                self.announce(&message);
             }
         }
         Ok(())

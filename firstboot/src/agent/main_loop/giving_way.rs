@@ -9,7 +9,7 @@ use cias_cluster::enrol::kept_key;
 use cias_cluster::peers;
 use cias_election::founder::MachineId;
 use cias_election::founder::rank::DiscoveryPhase;
-use cias_host::logging::record_error;
+use cias_host::logging::record_if_failed;
 use cias_host::system::{Sysroot, System};
 use cias_setup::merge;
 use cias_setup::merge::examine::{LoneVerdict, examine};
@@ -38,8 +38,8 @@ impl Agent<'_> {
         let seems_alone = !role::is_voting(self.root) && peers.len() <= 1;
         let is_serving = self.election.rank().phase == DiscoveryPhase::Serving;
         self.election.set_alone(seems_alone && is_serving);
-        if !seems_alone && let Err(error) = kept_key::remove(self.root) {
-            record_error(&format!("{error:#}"));
+        if !seems_alone {
+            record_if_failed(kept_key::remove(self.root));
         }
 
         // The verdict is taken in any case, so that an old one is never acted on.
@@ -114,7 +114,7 @@ impl Agent<'_> {
             "this founder does not join the site's other cluster: {reason}"
         ));
         if self.status.merge_obstacle.as_ref() != Some(&message) {
-            self.reporter.announce(&message);
+            self.announce(&message);
         }
         self.status.merge_obstacle = Some(message);
     }

@@ -31,7 +31,7 @@ impl Agent<'_> {
                 }
                 WorkerReply::Unknown(reason) => {
                     if self.status.cluster_problem.as_ref() != Some(&reason) {
-                        self.reporter.announce(&format!(
+                        self.announce(&format!(
                             "cannot tell how it stands to the cluster: {reason}"
                         ));
                     }

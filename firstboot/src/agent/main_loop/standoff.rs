@@ -37,7 +37,7 @@ impl Agent<'_> {
         if let Some(text) = &sentence
             && sentence != self.status.standoff
         {
-            self.reporter.announce(text);
+            self.announce(text);
         }
         self.status.standoff = sentence;
     }

@@ -15,7 +15,7 @@ use cias_election::founder::ledger::{LedgerEntry, LedgerState};
 use cias_host::outcome::ErrorClass;
 use cias_host::system::Sysroot;
 use cias_host::wait::Wait;
-use cias_host::{files, logging};
+use cias_host::{files, logging, ssh_keys};
 use cias_notify::Event;
 use cias_platform::cluster::members::Members;
 use cias_platform::cluster::size::{ClusterCapacity, capacity_for};
@@ -159,11 +159,8 @@ impl MasterSession<'_> {
                 )
             })?;
 
-        let host_keys: Vec<String> = root
-            .list_dir("/etc/ssh")
+        let host_keys: Vec<String> = ssh_keys::host_key_lines(root)
             .into_iter()
-            .filter(|file| file.starts_with("ssh_host_") && file.ends_with("_key.pub"))
-            .filter_map(|file| root.read_trimmed(&format!("/etc/ssh/{file}")))
             .filter_map(|line| PublicKey::parse(&line).ok())
             .map(|key| key.without_comment())
             .collect();

@@ -48,34 +48,18 @@ const WAIT_NOTICE_INTERVAL: Duration = Duration::from_secs(5);
 /// How often to try the join lock. In between, the session listens to the node.
 const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
-/// What `cias enrol serve` was asked for.
-#[derive(Clone, Debug)]
-pub struct ServeRequest {
-    /// Where the files are; `/` except in tests.
-    pub root: Sysroot,
-    /// Divides all waits; 1 except in tests.
-    pub time_scale: u32,
-}
-
 /// Serves one session on standard input and output. Failures are sent to the node and logged.
-pub fn serve(request: &ServeRequest) -> Result<()> {
-    command::logged(
-        &request.root,
-        "cias enrol serve",
-        ENROL_LOG_FILE,
-        |system| {
-            let site = installed::load(&system.root)?;
-            let session = MasterSession {
-                system,
-                site: &site,
-                time_scale: request.time_scale,
-            };
-            session.run(&mut NodeConnection::new(
-                std::io::stdin(),
-                std::io::stdout(),
-            ))
-        },
-    )
+/// `time_scale` divides all waits, and is 1 except in tests.
+pub fn serve(root: &Sysroot, time_scale: u32) -> Result<()> {
+    command::logged(root, "cias enrol serve", ENROL_LOG_FILE, |system| {
+        let session = MasterSession {
+            system,
+            site: &installed::load(root)?,
+            time_scale,
+        };
+        let mut connection = NodeConnection::new(std::io::stdin(), std::io::stdout());
+        session.run(&mut connection)
+    })
 }
 
 /// A session with one node.

@@ -26,12 +26,7 @@ const VIP_IN_MIGRATION_NETWORK_MARKER: &str = "/var/lib/cias/vip-in-migration-ne
 /// Records whether the migration network contains the VIP. Reads `/etc/pve`.
 pub(crate) fn record_migration_network(root: &Sysroot, vip: Ipv4Addr) -> Result<()> {
     let contains_vip = migration::configured(root)?.is_some_and(|network| network.contains(vip));
-    let marker = root.path(VIP_IN_MIGRATION_NETWORK_MARKER);
-    match (contains_vip, marker.exists()) {
-        (true, false) => files::write(&marker, "", 0o644),
-        (false, true) => files::remove(&marker),
-        _ => Ok(()),
-    }
+    files::set_marker(&root.path(VIP_IN_MIGRATION_NETWORK_MARKER), contains_vip)
 }
 
 pub(super) fn wanted_interface(root: &Sysroot) -> VipInterface {

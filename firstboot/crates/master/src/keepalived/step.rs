@@ -2,6 +2,7 @@
 //! stops it if the node has priority 0 or packages that differ from the cluster's.
 
 use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
 use std::sync::{Mutex, PoisonError};
 
 use anyhow::{Context, Result};
@@ -15,7 +16,7 @@ use cias_platform::{capabilities, init};
 use cias_site::{NodeIdentity, Site};
 use cias_state::role::MasterRole;
 use cias_state::step::{Step, StepFinding};
-use cias_state::{journal, owned_file, runtime};
+use cias_state::{owned_file, runtime};
 
 use super::conf::{
     self, GENERATED_HEADER, KEEPALIVED_CONF, MANUAL_SWITCH_CONF, SCRIPT_PROGRAM, VrrpMode,
@@ -111,15 +112,10 @@ impl Action {
 
 impl CurrentSetup {
     fn read(root: &Sysroot) -> Result<Self> {
-        let text = files::read_editable(&root.path(KEEPALIVED_CONF))?;
+        let path = root.path(KEEPALIVED_CONF);
+        let text = files::read_editable(&path)?;
         Ok(Self {
-            is_secret: text.as_ref().is_some_and(|text| {
-                files::has_content(
-                    &root.path(KEEPALIVED_CONF),
-                    files::encode_lossless(text),
-                    0o600,
-                )
-            }),
+            is_secret: text.as_ref().is_some_and(|text| is_secret(&path, text)),
             config: text,
             state: keepalived_state(root),
             at_boot: if init::is_enabled(root, KEEPALIVED_SERVICE) {
@@ -287,18 +283,11 @@ impl ConfigureKeepalived {
         // An earlier release wrote other comments, which must not count as an administrator's edit.
         if let Some(existing) = files::read_editable(&path)?
             && parse(&existing) == parse(&text)
-            && files::has_content(&path, files::encode_lossless(&existing), 0o600)
+            && is_secret(&path, &existing)
         {
             return Ok(None);
         }
         Ok(Some(text))
-    }
-
-    /// Whether this is the founder of a cluster that does not vote yet, where no other node can be
-    /// Master.
-    fn is_only_master(system: &System) -> Result<bool> {
-        let role = journal::read(&system.root)?.and_then(|state| state.role);
-        Ok(MasterRole::of(&system.root, role) == MasterRole::Founder)
     }
 
     fn apply_action(system: &System, action: Action, wanted: &str) -> Result<()> {
@@ -347,7 +336,8 @@ impl ConfigureKeepalived {
         if let Err(error) = read_own_priority(&system.root) {
             warnings.push(format!("this server's own priority is ignored: {error:#}"));
         }
-        if wanted.is_none() && Self::is_only_master(system)? {
+        // Until the nodes vote, no other node than the founder can be Master.
+        if wanted.is_none() && MasterRole::read(&system.root)? == MasterRole::Founder {
             warnings.push(format!(
                 "this founder's priority is 0, so that keepalived is not started and nobody has \
                  {vip}: role.priority or an entry of nodes.machine in site.toml gives it one, as does \
@@ -383,6 +373,11 @@ pub fn remove_own_config(root: &Sysroot) -> Result<()> {
         owned_file::remove(root, KEEPALIVED_CONF)?;
     }
     Ok(())
+}
+
+/// Whether `path` is a plain file with this `text` that only root can read.
+fn is_secret(path: &Path, text: &str) -> bool {
+    files::has_content(path, files::encode_lossless(text), 0o600)
 }
 
 /// Whether others than root can access [`SECRETS_DIR`], as earlier releases allowed.

@@ -20,7 +20,9 @@ use cias_storage::moosefs::full::may_writes_wait;
 use cias_storage::moosefs::mount_point::is_moosefs_mounted;
 
 use super::copy::{self, CopyDirection};
-use super::{INVENTORY_FILES, LOCAL_INVENTORY_DIR, SHARED_INVENTORY_DIR, aliases, guests, network};
+use super::guests::{self, GUEST_LIST_NAME};
+use super::network::{self, NETWORK_CONF_NAME};
+use super::{INVENTORY_FILES, LOCAL_INVENTORY_DIR, SHARED_INVENTORY_DIR, aliases};
 
 /// Keeps two runs from copying the same files.
 const LOCK_FILE: &str = "/run/cias/export-vms.lock";
@@ -183,9 +185,9 @@ fn find_damaged_files(system: &System) -> Result<Option<Vec<String>>> {
 
 /// What the Master's management directories should contain.
 pub(crate) struct InventoryFiles {
-    /// The text of [`network::NETWORK_CONF_NAME`], as [`files::decode_lossless`] returns it.
+    /// The text of [`NETWORK_CONF_NAME`], as [`files::decode_lossless`] returns it.
     network_conf: String,
-    /// The text of [`guests::GUEST_LIST_NAME`].
+    /// The text of [`GUEST_LIST_NAME`].
     guest_list: String,
     /// Whether `MooseFS` is mounted, with a disk and free space, so that the shared directory takes files.
     pub(crate) has_shared_dir: bool,
@@ -200,10 +202,8 @@ impl InventoryFiles {
     /// guests.
     pub(crate) fn of(system: &System, site: &Site) -> Result<Self> {
         let root = &system.root;
-        let existing = files::read_editable(&root.path(&format!(
-            "{LOCAL_INVENTORY_DIR}/{}",
-            network::NETWORK_CONF_NAME
-        )))?;
+        let path = format!("{LOCAL_INVENTORY_DIR}/{NETWORK_CONF_NAME}");
+        let existing = files::read_editable(&root.path(&path))?;
         let site = super::wan::with_current_gateway(root, site);
         let network_conf = network::corrected(root, existing.as_deref(), &site)
             .or(existing)
@@ -233,12 +233,8 @@ impl InventoryFiles {
 
     /// Whether the gateway VM has appeared or disappeared since the guest list was last written.
     fn is_gateway_new_or_gone(&self, root: &Sysroot) -> bool {
-        let previous = root
-            .read_text(&format!(
-                "{LOCAL_INVENTORY_DIR}/{}",
-                guests::GUEST_LIST_NAME
-            ))
-            .unwrap_or_default();
+        let path = format!("{LOCAL_INVENTORY_DIR}/{GUEST_LIST_NAME}");
+        let previous = root.read_text(&path).unwrap_or_default();
         guests::lists_guest(&self.guest_list, GATEWAY_VM_ID)
             != guests::lists_guest(&previous, GATEWAY_VM_ID)
     }
@@ -252,14 +248,9 @@ impl InventoryFiles {
         };
         let mut files = Vec::new();
         for directory in directories {
-            files.push((
-                format!("{directory}/{}", network::NETWORK_CONF_NAME),
-                self.network_conf.as_str(),
-            ));
-            files.push((
-                format!("{directory}/{}", guests::GUEST_LIST_NAME),
-                self.guest_list.as_str(),
-            ));
+            let path = |name| format!("{directory}/{name}");
+            files.push((path(NETWORK_CONF_NAME), self.network_conf.as_str()));
+            files.push((path(GUEST_LIST_NAME), self.guest_list.as_str()));
         }
         files
     }

@@ -32,7 +32,7 @@ fn wanted_values(root: &Sysroot, site: &Site) -> Vec<(&'static str, Option<Strin
     let mut values = vec![
         ("CLUSTER", Some(site.site.cluster_name.clone())),
         ("DOMAIN", Some(site.site.domain.clone())),
-        ("LAN", Some(format!("{}/{}", net.lan.base, net.lan.prefix))),
+        ("LAN", Some(net.lan.to_string())),
         ("GATEWAY", Some(net.gateway.to_string())),
         ("DNS", Some(dns.join(" "))),
         ("MASTER", Some(net.vip.to_string())),

@@ -30,11 +30,7 @@ const WAN_SERVICES: [WanService; 5] = [
     WanService {
         key: "PAGE_WAN_MASTER",
         description: "Proxmox VE on the Master",
-        url: |_, site| {
-            site.network
-                .wan_address
-                .map(|wan| web_console_url(wan.address))
-        },
+        url: |_, site| Some(web_console_url(site.network.wan_address?.address)),
     },
     WanService {
         key: "PAGE_WAN_MOOSEFS",
@@ -51,30 +47,24 @@ const WAN_SERVICES: [WanService; 5] = [
         key: "PAGE_WAN_VIA_GATEWAY",
         description: "Proxmox VE, through the gateway VM",
         url: |_, site| {
-            Some(format!(
-                "https://{}:{FORWARDED_WEB_PORT}/",
-                gateway_address(site, GatewayKind::Appliance)?
-            ))
+            let address = gateway_address(site, GatewayKind::Appliance)?;
+            Some(format!("https://{address}:{FORWARDED_WEB_PORT}/"))
         },
     },
     WanService {
         key: "SSH_WAN_VIA_GATEWAY",
         description: "the Master, through the gateway VM",
         url: |_, site| {
-            Some(format!(
-                "ssh://root@{}:{FORWARDED_SSH_PORT}",
-                gateway_address(site, GatewayKind::Appliance)?
-            ))
+            let address = gateway_address(site, GatewayKind::Appliance)?;
+            Some(format!("ssh://root@{address}:{FORWARDED_SSH_PORT}"))
         },
     },
     WanService {
         key: "PAGE_WAN_ZENTYAL",
         description: "Zentyal, if it still has its default port",
         url: |_, site| {
-            Some(format!(
-                "https://{}/",
-                gateway_address(site, GatewayKind::Zentyal3)?
-            ))
+            let address = gateway_address(site, GatewayKind::Zentyal3)?;
+            Some(format!("https://{address}/"))
         },
     },
 ];
@@ -163,10 +153,7 @@ fn current_router(root: &Sysroot) -> anyhow::Result<Option<load::LoadedRouter>> 
     let Some(newest) = store::newest(root)? else {
         return Ok(None);
     };
-    Ok(Some(load::load(
-        cias_gateway::ROUTER_TOML_PATH,
-        &newest.text,
-    )?))
+    load::load(cias_gateway::ROUTER_TOML_PATH, &newest.text).map(Some)
 }
 
 fn read_network_conf(root: &Sysroot) -> String {
