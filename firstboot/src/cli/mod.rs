@@ -12,7 +12,6 @@ mod recovery;
 mod rival_chunks;
 mod simulate;
 mod status_watch;
-mod update;
 
 use std::ffi::OsString;
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};

@@ -11,8 +11,8 @@ use cias_operations::maintenance::{self, site_maintenance};
 use cias_operations::recovery::{rebuild, revert};
 use cias_operations::settings::{apply, chunkserver_auth, rotate};
 use cias_operations::storage::repair;
-use cias_operations::upgrades::finish;
 use cias_operations::upgrades::upgrade::{self, UpgradeOptions};
+use cias_operations::upgrades::{finish, update};
 use cias_operations::watch::{self, Watcher};
 use cias_operations::{
     Confirmation, LocalNode, OperationReport, run_cluster_operation, run_operation, serve_request,
@@ -26,7 +26,6 @@ use super::OutputArgs;
 use super::hook::HookCommand;
 use super::print::print_coloured;
 use super::recovery::{BundleArgs, RecoverArgs};
-use super::update::UpdateArgs;
 
 /// The exit codes that most operations share, followed by `examples`.
 pub(super) fn after_help(examples: &[&str]) -> String {
@@ -364,6 +363,36 @@ pub struct RepairArgs {
     distrust: Option<String>,
     #[command(flatten)]
     confirm: ConfirmArgs,
+}
+
+#[derive(Debug, Args)]
+pub struct UpdateArgs {
+    /// Shut each guest that cannot move down for its node's turn, and start it again
+    #[arg(long, conflicts_with_all = ["cancel", "after_reboot"])]
+    stop_guests: bool,
+    /// Forget an update that has stopped; packages and maintenance stay as they are
+    #[arg(long, conflicts_with_all = ["dry_run", "yes"])]
+    cancel: bool,
+    /// Go on after this node's own reboot; the agent runs this
+    #[arg(long, hide = true, conflicts_with_all = ["dry_run", "cancel"])]
+    after_reboot: bool,
+    #[command(flatten)]
+    confirm: ConfirmArgs,
+}
+
+impl UpdateArgs {
+    fn run(&self, root: &Sysroot) -> Result<()> {
+        let report = run_operation(root, "cias update", |local_node| {
+            if self.cancel {
+                update::cancel(local_node)
+            } else if self.after_reboot {
+                update::resume_after_reboot(local_node)
+            } else {
+                update::run(local_node, self.stop_guests, self.confirm.confirmation())
+            }
+        })?;
+        print_report(self.confirm.output, &report)
+    }
 }
 
 impl ConfirmArgs {

@@ -7,8 +7,7 @@ use cias_cluster::enrol::protocol::{JoinRequest, PROTOCOL_VERSION};
 use cias_cluster::enrol::site_tag;
 use cias_election::founder::ledger::{Ledger, LedgerEntry};
 use cias_platform::cluster::ClusterStack;
-use cias_platform::cluster::members::Members;
-use cias_platform::cluster::size::{ClusterCapacity, capacity_for};
+use cias_platform::cluster::members::{ClusterCapacity, Members, capacity_for};
 use cias_site::{Site, describe_value};
 
 /// What the Master knows.

@@ -20,7 +20,7 @@ use serde_json::Value;
 
 use super::liveness;
 use crate::init::{self, ServiceAction};
-use crate::pmxcfs;
+use crate::{capabilities, pmxcfs};
 
 /// While this file exists, systemd starts neither daemon, not even at a boot. It names the operation
 /// that has disarmed the node.
@@ -74,7 +74,7 @@ impl HaDaemon {
     /// An LRM ends only after a CRM has frozen its guests, so all LRMs go before the first CRM.
     pub const STOP_ORDER: [Self; 2] = [Self::Lrm, Self::Crm];
 
-    pub(super) const fn service(self) -> &'static str {
+    const fn service(self) -> &'static str {
         match self {
             Self::Lrm => "pve-ha-lrm",
             Self::Crm => "pve-ha-crm",
@@ -84,7 +84,7 @@ impl HaDaemon {
 
 /// Whether this node has an HA manager. All else here does nothing without one.
 pub fn is_installed(root: &Sysroot) -> bool {
-    super::of(root).has_ha_manager(root)
+    capabilities::of(root).has_ha_manager && init::is_installed(root, HaDaemon::Lrm.service())
 }
 
 /// The operation that has disarmed this node, and has not armed it again.

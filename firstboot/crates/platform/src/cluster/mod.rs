@@ -17,7 +17,6 @@ pub mod pmxcfs_crash;
 mod processes;
 pub mod pvecm;
 pub mod qdevice;
-pub mod size;
 pub mod snapshot;
 pub mod stack;
 #[cfg(any(test, feature = "testing"))]
@@ -30,7 +29,7 @@ use anyhow::Result;
 use cias_host::system::{Sysroot, System};
 
 use self::conf::ClusterConf;
-use self::size::SizeLimits;
+use self::members::SizeLimits;
 use crate::Platform;
 
 /// The cluster stack of the node at `root`.
@@ -122,9 +121,6 @@ pub trait ClusterStack: Sync {
 
     /// The services that fail at a boot without pmxcfs, and that nothing starts again.
     fn services_failing_without_pmxcfs(&self) -> &'static [&'static str];
-
-    /// Whether the node has the HA manager that [`ha_fencing`] disarms.
-    fn has_ha_manager(&self, root: &Sysroot) -> bool;
 
     // Membership
 

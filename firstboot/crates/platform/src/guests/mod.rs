@@ -15,7 +15,6 @@ pub mod power_tasks;
 pub mod presence;
 pub mod settings;
 pub mod snippets;
-mod task_log;
 pub mod vma;
 pub mod volume;
 

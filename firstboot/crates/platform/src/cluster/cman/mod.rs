@@ -10,7 +10,7 @@ use cias_host::outcome::ErrorClass;
 use cias_host::system::{Sysroot, System};
 
 use super::conf::ClusterConf;
-use super::size::SizeLimits;
+use super::members::SizeLimits;
 use super::{ClusterStack, processes, stack};
 use crate::init::{self, ServiceAction};
 use crate::pmxcfs;
@@ -140,10 +140,6 @@ impl ClusterStack for Cman {
 
     fn services_failing_without_pmxcfs(&self) -> &'static [&'static str] {
         &[]
-    }
-
-    fn has_ha_manager(&self, _: &Sysroot) -> bool {
-        false
     }
 
     /// The default of a configuration that names no group: `generate_cluster_id` and the default

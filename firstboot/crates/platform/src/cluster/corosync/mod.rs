@@ -12,8 +12,8 @@ use cias_host::system::{Sysroot, System};
 use cias_host::{files, random};
 
 use super::conf::ClusterConf;
-use super::size::SizeLimits;
-use super::{ClusterStack, ha_fencing, processes, stack};
+use super::members::SizeLimits;
+use super::{ClusterStack, processes, stack};
 use crate::init::{self, ServiceAction};
 use crate::pmxcfs;
 
@@ -124,7 +124,7 @@ impl ClusterStack for Corosync {
         &[]
     }
 
-    /// What would have this node fenced is the HA manager, and [`ha_fencing`] disarms that.
+    /// What would have this node fenced is the HA manager, and [`super::ha_fencing`] disarms that.
     fn require_stoppable(&self, _: &Sysroot) -> Result<()> {
         Ok(())
     }
@@ -153,10 +153,6 @@ impl ClusterStack for Corosync {
             "pve-guests",
             "pvescheduler",
         ]
-    }
-
-    fn has_ha_manager(&self, root: &Sysroot) -> bool {
-        init::is_installed(root, ha_fencing::HaDaemon::Lrm.service())
     }
 
     fn multicast_group(&self, _: &str) -> Option<Ipv4Addr> {
