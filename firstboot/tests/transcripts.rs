@@ -151,7 +151,7 @@ fn the_recorded_storages_need_no_change() {
     )
     .unwrap();
     let mut wanted = storage::wanted_storages(
-        &cias_platform::storage::Pve3Storages,
+        &cias_platform::storage::PVE3_STORAGES,
         &cias_site::installed::load(&root).unwrap(),
         true,
     );

@@ -234,7 +234,9 @@ impl LedgerWorker {
     /// identity keeps it during an upgrade.
     fn check_version(&self, pending: &PendingRequest) -> Result<(), Denial> {
         let request = &pending.request;
-        let is_accepted = cluster::of(&self.root).accepts_version(&self.release, &request.release);
+        let is_accepted = cluster::of(&self.root)
+            .driver
+            .accepts_version(&self.release, &request.release);
         if is_accepted || request.held_address.is_some() {
             return Ok(());
         }

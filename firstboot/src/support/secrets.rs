@@ -47,7 +47,7 @@ pub(crate) fn build_filter(root: &Sysroot, site: Option<&Site>) -> Result<Secret
     }
     secrets.extend(SECRET_FILES.iter().map(|file| read_head(root, file)));
     secrets.push(read_head(root, cias_status_page::token::TOKEN_FILE));
-    secrets.push(read_head(root, cluster::of(root).key_file()));
+    secrets.push(read_head(root, cluster::of(root).key_file));
     SecretFilter::new(secrets.iter().map(Vec::as_slice))
 }
 

@@ -57,8 +57,8 @@ pub(crate) fn files_to_bundle(root: &Sysroot) -> Vec<SourceFile> {
     let whole = |path: String| SourceFile { path, tail: None };
     let mut all = Vec::from(BUNDLED_FILES.map(|path| whole(path.to_owned())));
     let stack = cluster::of(root);
-    all.push(whole(stack.shared_conf().to_owned()));
-    let logs = std::iter::once(SYSTEM_LOG).chain(stack.log_file());
+    all.push(whole(stack.shared_conf.to_owned()));
+    let logs = std::iter::once(SYSTEM_LOG).chain(stack.log_file);
     all.extend(logs.map(|path| SourceFile {
         path: path.to_owned(),
         tail: Some(SYSTEM_LOG_TAIL_BYTES),

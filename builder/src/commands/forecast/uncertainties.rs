@@ -10,7 +10,7 @@ use cias_site::DiskFilter;
 
 /// A sentence for each reason why the installation may differ from the forecast.
 pub(crate) fn list(
-    installer: &dyn Installer,
+    installer: &Installer,
     survey: &Survey,
     filter: &DiskFilter,
     system: Option<&ChosenDisks>,
@@ -20,7 +20,7 @@ pub(crate) fn list(
     let mut sentences = Vec::new();
     let hardware = &survey.report.facts.hardware;
     let kernel = hardware.kernel.as_deref().unwrap_or("unknown");
-    if let Some(installer_kernel) = installer.kernel_version()
+    if let Some(installer_kernel) = installer.kernel_version
         && !kernel.starts_with(installer_kernel)
     {
         sentences.push(format!(
@@ -28,7 +28,7 @@ pub(crate) fn list(
              name disks and ports otherwise, and have no driver for newer hardware"
         ));
     }
-    if survey.installer.by_uefi && !installer.boots_by_uefi() {
+    if survey.installer.by_uefi && !installer.boots_by_uefi {
         sentences.push(
             "the machine was started by UEFI, and the ISO starts by BIOS only: its firmware has \
              to allow that (legacy, CSM)"

@@ -266,7 +266,7 @@ fn resolve_locale(
 
 /// Only the installer that takes an answer file accepts an address such as `root@pve`.
 fn mail_parser(target: &SiteTarget) -> TextParser {
-    if installer::of(target.family.platform()).takes_answer_file() {
+    if installer::of(target.family.platform()).takes_answer_file {
         values::mail_or_local
     } else {
         values::mail
@@ -275,7 +275,7 @@ fn mail_parser(target: &SiteTarget) -> TextParser {
 
 /// Only the installer that takes an answer file accepts a domain of one label.
 fn domain_parser(target: &SiteTarget) -> TextParser {
-    if installer::of(target.family.platform()).takes_answer_file() {
+    if installer::of(target.family.platform()).takes_answer_file {
         values::node_domain
     } else {
         values::domain

@@ -57,7 +57,9 @@ impl CreateClusterStep {
     fn resume_creation(&self, system: &System) -> Result<()> {
         root_keys::back_up(&system.root)?;
         trust::keep_root_key(system)?;
-        cluster::of(&system.root).repair_creation(&system.root)?;
+        cluster::of(&system.root)
+            .driver
+            .repair_creation(&system.root)?;
         // A file system that was mounted before there was a cluster does not know of it.
         stack::restart_pmxcfs(system)?;
         let failure = daemon::start(system)?;
@@ -79,7 +81,7 @@ impl CreateClusterStep {
              {} show more",
             self.cluster_name(),
             CLUSTER_VISIBLE_TIMEOUT.as_secs(),
-            cluster::of(&system.root).log_advice()
+            cluster::of(&system.root).log_advice
         )))
     }
 }

@@ -222,7 +222,7 @@ mod tests {
             ("<clus", ""),
             ("", ""),
         ] {
-            assert_eq!(stack.parse_conf(text).name, wanted, "{text}");
+            assert_eq!(stack.driver.parse_conf(text).name, wanted, "{text}");
         }
         let tree = Tree::from_text(
             "/etc/pve/local -> nodes/a\n/etc/pve/.members = {\"nodename\": \"a\"}\n/etc/cluster/cluster.conf = <cluster name=\"A\">\n",

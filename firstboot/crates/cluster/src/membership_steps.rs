@@ -62,7 +62,7 @@ fn refuse_foreign_or_removed(root: &Sysroot, state: &MembershipState, name: &str
         MembershipState::Foreign(other) => format!(
             "{}: found the cluster {other:?}, wanted {name:?} (site.cluster_name) or none: a node is in one cluster; correct the \
              site file, or reinstall this node",
-            cluster::of(root).shared_conf()
+            cluster::of(root).shared_conf
         ),
         MembershipState::Removed(_) => format!(
             "{}: this node was a member of a cluster and is in none now: if it was removed and \
@@ -107,7 +107,7 @@ pub fn wait_for_quorum(system: &System, name: &str) -> Result<()> {
         // left to the callers that consult it.
         return Err(ErrorClass::TryLater.error(format!(
             "{} has ended: the agent starts it again if that is safe, and `cias doctor` shows what stands in the way",
-            cluster::of(&system.root).daemon()
+            cluster::of(&system.root).daemon
         )));
     }
 

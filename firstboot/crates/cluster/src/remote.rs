@@ -35,7 +35,9 @@ pub fn ssh_command(system: &System, peer: &ClusterPeer) -> Result<Command> {
         "ServerAliveInterval=20",
         &bind_address,
     ];
-    let proxmox_options = cluster::of(&system.root).ssh_options(&system.root, &peer.name);
+    let proxmox_options = cluster::of(&system.root)
+        .driver
+        .ssh_options(&system.root, &peer.name);
     if peer.keys.is_some() {
         options.extend([&known_hosts, "GlobalKnownHostsFile=/dev/null"]);
     } else {

@@ -177,7 +177,7 @@ mod tests {
     use std::cell::Cell;
     use std::net::TcpListener;
 
-    use cias_host::iptables::testing::{in_new_network, shell};
+    use cias_host::testing::network::{in_new_network, shell};
 
     use super::*;
 

@@ -14,8 +14,8 @@ use cias_host::outcome::ErrorClass;
 use cias_host::prompt::wrong_confirmation;
 use cias_host::system::Sysroot;
 use cias_platform::cluster::conf;
-use cias_platform::fencing::ha_status::HaStatus;
 use cias_platform::guests::ha;
+use cias_platform::guests::ha_status::HaStatus;
 use cias_platform::{command, pmxcfs};
 use cias_site::{Site, installed};
 

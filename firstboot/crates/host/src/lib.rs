@@ -16,7 +16,6 @@ pub mod hex;
 pub mod hosts;
 pub mod interfaces;
 pub mod interrupt;
-pub mod iptables;
 pub mod logging;
 pub mod mac;
 pub mod modes;

@@ -19,7 +19,6 @@ use cias_state::slow_step::StepObserver;
 use cias_state::step::EXPECTED_STEP_DURATION;
 use cias_state::{journal, pause};
 
-use crate::action_outcome::ActionOutcome;
 use crate::services::{self, StopReason};
 use crate::without_error_label;
 
@@ -28,6 +27,33 @@ const STAGE_TIMEOUT: Duration = Duration::from_hours(24);
 
 /// The exit code of a panic. That of a killed process is higher.
 const PANIC_EXIT_CODE: i32 = 101;
+
+/// How an action of the agent ended.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ActionOutcome {
+    /// The node is set up.
+    Done,
+    /// The action comes too early, or another `cias run` is in progress.
+    TryLater(String),
+    /// The cluster's services were stopped.
+    Left,
+    /// This founder has given up the addresses and services that another founder may have, too.
+    Withdrawn,
+    /// The action failed, and a retry may succeed.
+    Failed(String),
+    /// The action failed and would fail again, so an administrator must step in.
+    Refused(String),
+}
+
+impl ActionOutcome {
+    fn failure(is_final: bool, reason: String) -> Self {
+        if is_final {
+            Self::Refused(reason)
+        } else {
+            Self::Failed(reason)
+        }
+    }
+}
 
 /// Sets the node up completely. Idempotent.
 pub fn set_up_node(system: &System, site: &Site) -> ActionOutcome {
@@ -153,7 +179,9 @@ fn start_under_lock(system: &System, site: &Site, addresses: &[Ipv4Addr]) -> Res
 
         // The LAN's address comes last, because it shows that all of this is done.
         networks::bring_up(system, site)?;
-        network::of(&system.root).apply_address(system, identity.address)?;
+        network::of(&system.root)
+            .driver
+            .apply_address(system, identity.address)?;
     }
 
     log::info!("agent: starts the services of Proxmox VE");
@@ -182,7 +210,7 @@ fn mark_and_reboot(system: &System) -> Result<()> {
         journal::read_identity(root)?.name,
         0o644,
     )?;
-    cias_platform::reset::without_sync(system)
+    cias_platform::reboot::without_sync(system)
 }
 
 #[cfg(test)]

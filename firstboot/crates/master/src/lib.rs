@@ -4,7 +4,6 @@
     allow(clippy::disallowed_methods, reason = "tests set up their own files")
 )]
 
-pub mod action_outcome;
 pub mod bring_up;
 mod default_route;
 pub mod enrol_session;
@@ -22,7 +21,7 @@ pub mod transitions;
 pub mod verdict;
 mod wan_route;
 
-pub use action_outcome::ActionOutcome;
+pub use bring_up::ActionOutcome;
 
 /// The message in `text`, which a child process of this program has printed on failure. The result
 /// is only for display: the child's exit code says what has happened.

@@ -9,7 +9,7 @@ use cias_site::NicRules;
 use cias_state::agent;
 use cias_state::agent::{AGENT_STATE_FILE, AgentStateFile};
 
-use crate::action_outcome::ActionOutcome;
+use crate::ActionOutcome;
 use crate::services::{self, StopReason};
 
 /// Why this server has stopped, if it has.

@@ -31,7 +31,7 @@ pub fn of_node(root: &Sysroot) -> Vec<Task> {
 
 /// Puts migrations and the data of `MooseFS` into their networks, or back into the LAN.
 pub fn of_site(root: &Sysroot, site: &Site) -> Vec<Task> {
-    if !cias_platform::network::of(root).separates_cluster_traffic() {
+    if !cias_platform::network::of(root).separates_cluster_traffic {
         return Vec::new();
     }
     vec![

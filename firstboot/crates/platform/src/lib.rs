@@ -18,7 +18,6 @@ pub mod clock;
 pub mod cluster;
 pub mod command;
 pub mod disk_claims;
-pub mod fencing;
 pub mod guests;
 pub mod init;
 pub mod installer;
@@ -34,9 +33,7 @@ pub mod programs;
 pub mod reboot;
 pub mod release;
 pub mod replication;
-pub mod replication_state;
 pub mod repositories;
-pub mod reset;
 pub mod storage;
 pub mod storage_status;
 #[cfg(any(test, feature = "testing"))]

@@ -115,197 +115,129 @@ fn is_word(text: &str) -> bool {
 }
 
 /// What differs between the platforms in defining storages and backup jobs.
-pub trait StorageApi: Sync {
-    fn types(&self) -> &'static [StorageType];
-
-    /// The start of the command that defines a storage, without its properties.
-    fn add_command(&self, id: &str, kind: &str) -> Command;
-
-    /// The properties of a directory on `MooseFS` that are set again if they differ.
-    fn enforced_properties(&self) -> Properties;
-
+#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
+pub struct StorageApi {
+    platform: Platform,
+    pub types: &'static [StorageType],
     /// The property by which a backup prunes a storage, unless its job has the option of that name.
     /// `vzdump.conf` has its default.
-    fn retention_property(&self) -> &'static str;
+    pub retention_property: &'static str,
+    /// A backup prunes a storage even if nobody has set that property.
+    pub prunes_by_default: bool,
+    /// Pruning spares an archive that is marked as protected.
+    pub has_protected_backups: bool,
+    /// The content types that a directory for guests takes beyond those of every platform.
+    pub extra_content: &'static [&'static str],
+    /// The installer may leave the storage `local` without the content type `images`.
+    pub local_may_lack_images: bool,
+    /// Backup jobs have ids ([`crate::backup_jobs`]). Otherwise they are lines of a crontab.
+    pub has_job_ids: bool,
+    /// `pvesm set` has the option `delete`.
+    pub can_delete_properties: bool,
+    /// `pvesm` takes a password or a keyring.
+    pub takes_secrets: bool,
+}
 
-    /// The value of that property that keeps `count` archives of each guest, or [`KEEP_ALL`].
-    fn retention(&self, count: u32) -> String;
+pub const PVE3_STORAGES: StorageApi = StorageApi {
+    platform: Platform::Pve3,
+    types: PVE3_STORAGE_TYPES,
+    retention_property: "maxfiles",
+    prunes_by_default: true,
+    has_protected_backups: false,
+    extra_content: &[],
+    local_may_lack_images: false,
+    has_job_ids: false,
+    can_delete_properties: false,
+    takes_secrets: false,
+};
 
-    /// Whether a backup prunes a storage even if nobody has set that property.
-    fn prunes_by_default(&self) -> bool;
+/// See docs/dev/facts-pve-9.md 6.4.
+pub const PVE9_STORAGES: StorageApi = StorageApi {
+    platform: Platform::Pve9,
+    types: PVE9_STORAGE_TYPES,
+    retention_property: "prune-backups",
+    prunes_by_default: false,
+    has_protected_backups: true,
+    extra_content: &["import", "snippets"],
+    local_may_lack_images: true,
+    has_job_ids: true,
+    can_delete_properties: true,
+    takes_secrets: true,
+};
 
-    /// Whether pruning spares an archive that is marked as protected.
-    fn has_protected_backups(&self) -> bool;
+impl StorageApi {
+    /// The start of the command that defines a storage, without its properties.
+    pub fn add_command(&self, id: &str, kind: &str) -> Command {
+        match self.platform {
+            Platform::Pve3 => Command::new("pvesm").args(["add", id, "-type", kind]),
+            Platform::Pve9 => Command::new("pvesm").args(["add", kind, id]),
+        }
+    }
+
+    /// The properties of a directory on `MooseFS` that are set again if they differ.
+    pub fn enforced_properties(&self) -> Properties {
+        match self.platform {
+            Platform::Pve3 => Vec::new(),
+            // Keeps the storage offline on a node where nothing is mounted.
+            Platform::Pve9 => vec![("is_mountpoint", MOOSEFS_MOUNT_POINT.to_owned())],
+        }
+    }
+
+    /// The properties with which the work of creating a disk image does not grow with its size.
+    pub fn thin_image_properties(&self) -> Properties {
+        match self.platform {
+            Platform::Pve3 => Vec::new(),
+            // The default flushes eight times per GiB, which on MooseFS exceeds Proxmox's time limits.
+            Platform::Pve9 => vec![("preallocation", "off".to_owned())],
+        }
+    }
+
+    /// The value of [`Self::retention_property`] that keeps `count` archives of each guest, or
+    /// [`KEEP_ALL`].
+    pub fn retention(&self, count: u32) -> String {
+        match (self.platform, count) {
+            (Platform::Pve3, _) => count.to_string(),
+            (Platform::Pve9, KEEP_ALL) => "keep-all=1".to_owned(),
+            (Platform::Pve9, _) => format!("keep-last={count}"),
+        }
+    }
 
     /// A value of that property that keeps what the `current` one and the `rules` of
     /// `backup.retention` keep. `None` if the current one does.
-    fn raised_retention(&self, current: Option<&str>, rules: &str) -> Option<String>;
-
-    /// The content types that a directory for guests takes beyond those of every platform.
-    fn extra_content(&self) -> &'static [&'static str];
-
-    /// The properties with which the work of creating a disk image does not grow with its size.
-    fn thin_image_properties(&self) -> Properties;
-
-    /// Whether the installer may leave the storage `local` without the content type `images`.
-    fn local_may_lack_images(&self) -> bool;
-
-    /// Whether backup jobs have ids ([`crate::backup_jobs`]). Otherwise they are lines of a
-    /// crontab.
-    fn has_job_ids(&self) -> bool;
-
-    /// Whether `pvesm set` has the option `delete`.
-    fn can_delete_properties(&self) -> bool;
-
-    /// Whether `pvesm` takes a password or a keyring.
-    fn takes_secrets(&self) -> bool;
-}
-
-/// The storages of Proxmox VE 3.2.
-pub struct Pve3Storages;
-
-impl StorageApi for Pve3Storages {
-    fn types(&self) -> &'static [StorageType] {
-        PVE3_STORAGE_TYPES
-    }
-
-    fn add_command(&self, id: &str, kind: &str) -> Command {
-        Command::new("pvesm").args(["add", id, "-type", kind])
-    }
-
-    fn enforced_properties(&self) -> Properties {
-        Vec::new()
-    }
-
-    fn retention(&self, count: u32) -> String {
-        count.to_string()
-    }
-
-    fn prunes_by_default(&self) -> bool {
-        true
-    }
-
-    fn has_protected_backups(&self) -> bool {
-        false
-    }
-
-    fn retention_property(&self) -> &'static str {
-        "maxfiles"
-    }
-
-    fn raised_retention(&self, current: Option<&str>, rules: &str) -> Option<String> {
-        let wanted = *retention_counts(rules).get("keep-last")?;
-        let current: u32 = current.unwrap_or("1").parse().ok()?;
-        (current != KEEP_ALL && current < wanted).then(|| wanted.to_string())
-    }
-
-    fn extra_content(&self) -> &'static [&'static str] {
-        &[]
-    }
-
-    fn thin_image_properties(&self) -> Properties {
-        Vec::new()
-    }
-
-    fn local_may_lack_images(&self) -> bool {
-        false
-    }
-
-    fn has_job_ids(&self) -> bool {
-        false
-    }
-
-    fn can_delete_properties(&self) -> bool {
-        false
-    }
-
-    fn takes_secrets(&self) -> bool {
-        false
+    pub fn raised_retention(&self, current: Option<&str>, rules: &str) -> Option<String> {
+        match self.platform {
+            Platform::Pve3 => raised_maxfiles(current, rules),
+            Platform::Pve9 => raised_prune_backups(current, rules),
+        }
     }
 }
 
-/// The storages of Proxmox VE 9 (docs/dev/facts-pve-9.md 6.4).
-pub struct Pve9Storages;
+fn raised_maxfiles(current: Option<&str>, rules: &str) -> Option<String> {
+    let wanted = *retention_counts(rules).get("keep-last")?;
+    let current: u32 = current.unwrap_or("1").parse().ok()?;
+    (current != KEEP_ALL && current < wanted).then(|| wanted.to_string())
+}
 
-impl StorageApi for Pve9Storages {
-    fn types(&self) -> &'static [StorageType] {
-        PVE9_STORAGE_TYPES
+fn raised_prune_backups(current: Option<&str>, rules: &str) -> Option<String> {
+    let current = retention_counts(current?);
+    if current.is_empty() || current.contains_key("keep-all") {
+        return None;
     }
 
-    fn add_command(&self, id: &str, kind: &str) -> Command {
-        Command::new("pvesm").args(["add", kind, id])
-    }
-
-    fn enforced_properties(&self) -> Properties {
-        // Keeps the storage offline on a node where nothing is mounted.
-        vec![("is_mountpoint", MOOSEFS_MOUNT_POINT.to_owned())]
-    }
-
-    fn retention(&self, count: u32) -> String {
-        match count {
-            KEEP_ALL => "keep-all=1".to_owned(),
-            _ => format!("keep-last={count}"),
+    let mut raised = current.clone();
+    for (rule, count) in retention_counts(rules) {
+        // Proxmox VE refuses this rule beside others.
+        if rule == "keep-all" {
+            return Some(rules.to_owned());
         }
+        let kept = raised.entry(rule).or_default();
+        *kept = count.max(*kept);
     }
-
-    fn prunes_by_default(&self) -> bool {
-        false
-    }
-
-    fn has_protected_backups(&self) -> bool {
-        true
-    }
-
-    fn retention_property(&self) -> &'static str {
-        "prune-backups"
-    }
-
-    fn raised_retention(&self, current: Option<&str>, rules: &str) -> Option<String> {
-        let current = retention_counts(current?);
-        if current.is_empty() || current.contains_key("keep-all") {
-            return None;
-        }
-
-        let mut raised = current.clone();
-        for (rule, count) in retention_counts(rules) {
-            // Proxmox VE refuses this rule beside others.
-            if rule == "keep-all" {
-                return Some(rules.to_owned());
-            }
-            let kept = raised.entry(rule).or_default();
-            *kept = count.max(*kept);
-        }
-        let parts: Vec<String> = raised
-            .iter()
-            .map(|(rule, count)| format!("{rule}={count}"))
-            .collect();
-        (raised != current).then(|| parts.join(","))
-    }
-
-    fn extra_content(&self) -> &'static [&'static str] {
-        &["import", "snippets"]
-    }
-
-    fn thin_image_properties(&self) -> Properties {
-        // The default flushes eight times per GiB, which on MooseFS exceeds Proxmox's time limits.
-        vec![("preallocation", "off".to_owned())]
-    }
-
-    fn local_may_lack_images(&self) -> bool {
-        true
-    }
-
-    fn has_job_ids(&self) -> bool {
-        true
-    }
-
-    fn can_delete_properties(&self) -> bool {
-        true
-    }
-
-    fn takes_secrets(&self) -> bool {
-        true
-    }
+    let parts: Vec<String> = raised
+        .iter()
+        .map(|(rule, count)| format!("{rule}={count}"))
+        .collect();
+    (raised != current).then(|| parts.join(","))
 }
 
 /// The rules in a value of `prune-backups` that keep anything.
@@ -319,14 +251,14 @@ fn retention_counts(rules: &str) -> BTreeMap<&str, u32> {
 }
 
 /// The storages of the node at `root`.
-pub fn of(root: &Sysroot) -> &'static dyn StorageApi {
+pub fn of(root: &Sysroot) -> &'static StorageApi {
     of_platform(Platform::of(root))
 }
 
-pub fn of_platform(platform: Platform) -> &'static dyn StorageApi {
+pub fn of_platform(platform: Platform) -> &'static StorageApi {
     match platform {
-        Platform::Pve3 => &Pve3Storages,
-        Platform::Pve9 => &Pve9Storages,
+        Platform::Pve3 => &PVE3_STORAGES,
+        Platform::Pve9 => &PVE9_STORAGES,
     }
 }
 
@@ -334,12 +266,7 @@ pub fn of_platform(platform: Platform) -> &'static dyn StorageApi {
 ///
 /// `pvesm add` mounts a storage at once unless it is disabled, and a dead NAS would block that. So
 /// a NAS is added disabled, and enabled by a second command.
-pub fn add(
-    api: &dyn StorageApi,
-    id: &str,
-    kind: &str,
-    properties: &[(&str, String)],
-) -> Vec<Command> {
+pub fn add(api: &StorageApi, id: &str, kind: &str, properties: &[(&str, String)]) -> Vec<Command> {
     if kind == NFS_TYPE {
         return vec![add_disabled(api, id, kind, properties), enable(id)];
     }
@@ -347,7 +274,7 @@ pub fn add(
 }
 
 pub fn add_disabled(
-    api: &dyn StorageApi,
+    api: &StorageApi,
     id: &str,
     kind: &str,
     properties: &[(&str, String)],

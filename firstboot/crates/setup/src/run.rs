@@ -11,7 +11,7 @@ use cias_host::outcome::ErrorClass;
 use cias_host::runner::Command;
 use cias_host::system::{Sysroot, System};
 use cias_machine::facts::ServerFacts;
-use cias_master::action_outcome::ActionOutcome;
+use cias_master::ActionOutcome;
 use cias_master::step_down::{read_stop_reason, withdraw};
 use cias_notify::Event;
 use cias_site::{NicRules, NodeIdentity, Site, installed};

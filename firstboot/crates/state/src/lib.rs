@@ -28,4 +28,3 @@ pub mod step;
 pub mod testing;
 pub mod unfinished;
 pub mod update;
-pub mod waits;

@@ -1,6 +1,7 @@
 //! Publishes what a slow step waits for. A second thread does that, because the step may hang in a
 //! command or in the kernel.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -193,6 +194,33 @@ impl Runner for StepObserver<'_> {
 
     fn sleep(&self, pause: Duration) -> Result<()> {
         self.system.runner.sleep(pause)
+    }
+}
+
+/// Outlives the agent, but not the boot.
+static WAITS_FILE: JsonFile<WaitRecord, Lenient> = JsonFile::local("/run/cias/waits.json", 0o644);
+
+/// What this node's setup waits for, and since when. The agent keeps the record, because a wait can
+/// span many runs of `cias run`, or precede the first.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WaitRecord {
+    /// What the setup waits for now.
+    pub reason: Option<String>,
+    /// The same with the step and its duration, once that is longer than expected.
+    pub overdue: Option<String>,
+    /// When each unfinished step was first seen, by the monotonic clock.
+    pub since: BTreeMap<String, Duration>,
+    /// The steps about which a mail was sent since the setup was last complete.
+    pub mailed: BTreeSet<String>,
+}
+
+impl WaitRecord {
+    pub fn read(root: &Sysroot) -> Self {
+        WAITS_FILE.read_or_default(root)
+    }
+
+    pub fn write(&self, root: &Sysroot) -> Result<()> {
+        WAITS_FILE.write(root, self)
     }
 }
 

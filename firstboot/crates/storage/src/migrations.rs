@@ -124,7 +124,7 @@ pub(crate) fn is_new_default_schedule(applied: &JobOptions, wanted: &JobOptions)
 }
 
 /// The limit that releases up to 0.5.0 gave to the storage `id`, if it is one of ours.
-pub(crate) fn released_limit(api: &dyn StorageApi, id: &str) -> Option<String> {
+pub(crate) fn released_limit(api: &StorageApi, id: &str) -> Option<String> {
     if id == BackupStorages::SHARED.gateway {
         Some(api.retention(5))
     } else if [BackupStorages::SHARED.guests, LOCAL_BACKUP_STORAGE].contains(&id) {
@@ -137,12 +137,12 @@ pub(crate) fn released_limit(api: &dyn StorageApi, id: &str) -> Option<String> {
 /// Gives the [`GUEST_STORAGE`] of releases up to 0.3.0 the thin images and the content types of a new
 /// one. This happens once, so that the administrator can take them away again.
 pub(crate) fn plan_image_defaults(
-    api: &dyn StorageApi,
+    api: &StorageApi,
     found: &BTreeMap<String, Storage>,
     applied: &AppliedStorages,
     plan: &mut StoragePlan,
 ) {
-    let has_defaults = !api.thin_image_properties().is_empty() || !api.extra_content().is_empty();
+    let has_defaults = !api.thin_image_properties().is_empty() || !api.extra_content.is_empty();
     if !has_defaults || !plan.applied.storages.contains_key(GUEST_STORAGE) {
         return;
     }
@@ -161,13 +161,13 @@ pub(crate) fn plan_image_defaults(
 }
 
 /// A property that the administrator has set stays, and so does content that they have restricted.
-fn missing_image_defaults(api: &dyn StorageApi, storage: &Storage) -> Properties {
+fn missing_image_defaults(api: &StorageApi, storage: &Storage) -> Properties {
     let mut missing = api.thin_image_properties();
     missing.retain(|(name, _)| !storage.properties.contains_key(*name));
 
     let content = storage.properties.get("content");
     let has_all = |types: &str| is_same_value(content, &merged_content(content, None, types));
-    let extra = api.extra_content().join(",");
+    let extra = api.extra_content.join(",");
     if has_all(GUEST_STORAGE_CONTENT) && !has_all(&extra) {
         missing.push(("content", merged_content(content, None, &extra)));
     }

@@ -14,9 +14,8 @@ use cias_platform::programs::quiet_runner;
 use cias_site::installed;
 use cias_state::repeated_error::RepeatedError;
 use cias_state::runtime::{self, RuntimeStatus};
-use cias_state::slow_step::SlowStep;
+use cias_state::slow_step::{SlowStep, WaitRecord};
 use cias_state::step::EXPECTED_STEP_DURATION;
-use cias_state::waits::WaitRecord;
 use cias_state::{journal, pause};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(5);

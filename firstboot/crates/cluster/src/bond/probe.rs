@@ -91,7 +91,7 @@ impl NicProbe {
             });
         }
 
-        let may_be_deaf = vlan.is_some() && !network::of(root).taps_see_stripped_frames();
+        let may_be_deaf = vlan.is_some() && !network::of(root).taps_see_stripped_frames;
         let bridge = if may_be_deaf {
             BridgeListener::open()?
         } else {

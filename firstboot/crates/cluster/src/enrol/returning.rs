@@ -67,7 +67,7 @@ pub fn offer_former_identity(
         return Ok(());
     }
 
-    let keeps_name = cluster::of(root).returning_server_keeps_name();
+    let keeps_name = cluster::of(root).returning_server_keeps_name;
     let site_entry = site.matching_entry(hardware)?;
     let fixed = site.fixed_identity(hardware)?;
     let own_name = site.own_name(hardware)?;

@@ -153,7 +153,10 @@ impl JoinClusterStep {
         mismatch::record(&system.root, difference.as_ref())?;
         (self.prepare_storage)(system)?;
 
-        if let Some(group) = cluster::of(&system.root).multicast_group(self.cluster_name()) {
+        if let Some(group) = cluster::of(&system.root)
+            .driver
+            .multicast_group(self.cluster_name())
+        {
             self.require_multicast(welcome, group)?;
         }
         if is_cluster_configured(&system.root) {
@@ -191,7 +194,7 @@ impl JoinClusterStep {
             "`pvecm add {}` did not make this node a member that sees {}, and was rolled back; it said: {output}; {} shows more",
             welcome.address,
             welcome.master,
-            cluster::of(&system.root).log_advice(),
+            cluster::of(&system.root).log_advice,
         );
         if is_cluster_configured(&system.root) {
             match roll_back(system) {
@@ -230,7 +233,7 @@ impl JoinClusterStep {
     /// just be starting, and then joins again.
     fn resume_join(&self, system: &System) -> Result<()> {
         // `pvecm` does not sync corosync's key, and without that no quorum can come.
-        let key = system.root.path(cluster::of(&system.root).key_file());
+        let key = system.root.path(cluster::of(&system.root).key_file);
         if std::fs::metadata(key).is_ok_and(|key| key.len() == 0) {
             return self.join(system);
         }
@@ -316,7 +319,7 @@ fn roll_back(system: &System) -> Result<()> {
 
     ha_fencing::while_disarmed(system, || {
         // This complains if the daemon does not run, which does not matter.
-        cluster::of(root).withdraw(system)?;
+        cluster::of(root).driver.withdraw(system)?;
         stack::stop_pmxcfs(system)?;
         database::discard(root, OLD_DATABASE_PREFIX)?;
         stack::start_pmxcfs(system)

@@ -53,7 +53,7 @@ pub fn own_addresses(runner: &dyn Runner) -> Result<Vec<OwnAddress>> {
 pub fn bring_up(system: &System, site: &Site) -> Result<()> {
     let stack = network::of(&system.root);
     for name in extra::interface_names(stack, site) {
-        match stack.apply_stanza(system, &name) {
+        match stack.driver.apply_stanza(system, &name) {
             Ok(()) => {}
             Err(error) if ErrorClass::of(&error) == ErrorClass::Interrupted => return Err(error),
             Err(error) => log::warn!("{name} may not be up: {error:#}"),

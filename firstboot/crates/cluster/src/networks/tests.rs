@@ -2,8 +2,8 @@ use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::time::Duration;
 
-use cias_host::iptables::testing::{in_new_network, shell};
 use cias_host::testing::cluster::put;
+use cias_host::testing::network::{in_new_network, shell};
 use cias_host::testing::{Tree, assert_fails};
 use cias_platform::cluster::testing::corosync_conf;
 use cias_platform::programs::{Pve9Fake, quiet_runner};

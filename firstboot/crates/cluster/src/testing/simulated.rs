@@ -44,7 +44,7 @@ impl SimulatedCluster {
         self.ends_early.store(true, Ordering::SeqCst);
     }
 
-    fn stack(&self) -> &'static dyn ClusterStack {
+    fn stack(&self) -> &'static ClusterStack {
         cias_platform::cluster::of(&self.root)
     }
 
@@ -79,7 +79,7 @@ impl SimulatedCluster {
             return self.remove("/etc/pve/.members");
         }
         let quorate = u8::from(self.has(DAEMON_RUNS) && self.has_others.load(Ordering::SeqCst));
-        let shown = if self.has(self.stack().shared_conf()) {
+        let shown = if self.has(self.stack().shared_conf) {
             members("me", quorate, &[("me", quorate), ("m", quorate)])
         } else {
             r#"{"nodename": "me"}"#.to_owned()
@@ -91,15 +91,15 @@ impl SimulatedCluster {
         if !self.has("/var/lib/pve-cluster/config.db") {
             self.remove("/etc/pve");
             self.write("/var/lib/pve-cluster/config.db", "");
-            if let Some(conf) = self.root.read_trimmed(self.stack().local_conf()) {
-                self.write(self.stack().shared_conf(), &conf);
+            if let Some(conf) = self.root.read_trimmed(self.stack().local_conf) {
+                self.write(self.stack().shared_conf, &conf);
             }
             self.write("/etc/pve/priv/authorized_keys", "ssh-rsa OWN me\n");
         }
         if !self.has("/etc/pve/local") {
             std::os::unix::fs::symlink("nodes/me", self.root.path("/etc/pve/local")).unwrap();
         }
-        if !self.has(self.stack().shared_conf()) {
+        if !self.has(self.stack().shared_conf) {
             // As its start script does where that needs no quorum. On Proxmox VE 9, a node whose
             // pveproxy has not started yet has none of these files.
             if !self.is_pve9() {
@@ -121,7 +121,7 @@ impl SimulatedCluster {
             }
         }
         self.write(
-            &self.stack().known_hosts_file("me"),
+            &self.stack().driver.known_hosts_file("me"),
             "|1|salt|hash ssh-rsa HOST\n",
         );
     }
@@ -132,7 +132,7 @@ impl SimulatedCluster {
             return;
         }
         self.update_certificates();
-        let Some(link) = self.stack().known_hosts_link() else {
+        let Some(link) = self.stack().known_hosts_link else {
             return;
         };
         self.remove(link);
@@ -145,7 +145,7 @@ impl SimulatedCluster {
     }
 
     pub(crate) fn start_daemon(&self) {
-        if self.has(self.stack().local_conf()) {
+        if self.has(self.stack().local_conf) {
             self.write(DAEMON_RUNS, "");
         }
         self.update_members_file();
@@ -165,32 +165,28 @@ impl SimulatedCluster {
             std::os::unix::fs::symlink(self.root.path("/etc/pve/priv/authorized_keys"), own)
                 .unwrap();
         }
-        self.write(self.stack().key_file(), "k");
-        self.write(self.stack().local_conf(), &self.conf(nodes));
+        self.write(self.stack().key_file, "k");
+        self.write(self.stack().local_conf, &self.conf(nodes));
     }
 
     fn create(&self) {
-        if self.has(self.stack().shared_conf()) || self.has(self.stack().key_file()) {
+        if self.has(self.stack().shared_conf) || self.has(self.stack().key_file) {
             return;
         }
         self.configure(&["me"]);
-        self.write(self.stack().shared_conf(), &self.conf(&["me"]));
+        self.write(self.stack().shared_conf, &self.conf(&["me"]));
         self.finish_pvecm();
         if self.is_pve9() {
             // Only `pvecm add` and `pvecm updatecerts` write this file.
-            self.remove(&self.stack().known_hosts_file("me"));
+            self.remove(&self.stack().driver.known_hosts_file("me"));
         }
         self.start_daemon();
     }
 
     fn add(&self) {
-        if [
-            self.stack().shared_conf(),
-            self.stack().key_file(),
-            DAEMON_RUNS,
-        ]
-        .iter()
-        .any(|path| self.has(path))
+        if [self.stack().shared_conf, self.stack().key_file, DAEMON_RUNS]
+            .iter()
+            .any(|path| self.has(path))
         {
             return;
         }

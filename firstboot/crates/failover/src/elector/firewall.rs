@@ -321,8 +321,8 @@ fn chain_rules() -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use cias_host::iptables::testing::{in_new_network, shell};
     use cias_host::testing::Tree;
+    use cias_host::testing::network::{in_new_network, shell};
 
     use super::*;
 

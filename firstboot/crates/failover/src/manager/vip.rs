@@ -179,7 +179,7 @@ fn describe_election(view: &ElectorView) -> String {
 
 #[cfg(test)]
 mod tests {
-    use cias_host::iptables::testing::{in_new_network, shell};
+    use cias_host::testing::network::{in_new_network, shell};
     use cias_host::wait::Wait;
     use cias_master::testing::WAN_SETTINGS;
     use cias_site::testing::example_with;

@@ -12,7 +12,7 @@ use cias_host::system::{Sysroot, System};
 use cias_host::{files, hex};
 use cias_platform::guests::commands::{self, RestoreOptions};
 use cias_platform::guests::list::GuestList;
-use cias_platform::guests::{archive_link, config, local};
+use cias_platform::guests::{config, local, vma};
 use cias_site::gateway::{self, ARCHIVE_EXTENSIONS, ARCHIVE_ON_NODE, ArchiveDownload, GatewayKind};
 use cias_site::values::redacted_url;
 use cias_state::step::{EXPECTED_LONG_STEP_DURATION, Step, StepFinding};
@@ -179,7 +179,7 @@ impl ImportGateway {
             // keep its MAC addresses, by which it identifies its NICs.
             new_macs: self.0.gateway.kind == GatewayKind::Appliance,
         };
-        let restored = archive_link::with_accepted_name(root, &archive, GATEWAY_VM_ID, |path| {
+        let restored = vma::with_accepted_name(root, &archive, GATEWAY_VM_ID, |path| {
             let restore =
                 commands::restore_vm(path, GATEWAY_VM_ID, options).timeout(ARCHIVE_TIMEOUT);
             let run = |command: &Command| system.runner.run(command).map(drop);

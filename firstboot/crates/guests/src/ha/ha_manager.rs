@@ -10,7 +10,7 @@ use cias_host::runner::Command;
 use cias_host::system::{Sysroot, System};
 use cias_host::wait::Wait;
 use cias_platform::cluster::{durability, ha_fencing};
-use cias_platform::fencing::ha_status::{ARM_COMMAND, DISARMED_CAUSE, HaStatus};
+use cias_platform::guests::ha_status::{ARM_COMMAND, DISARMED_CAUSE, HaStatus};
 use cias_platform::guests::{GuestKind, commands, ha, local};
 use cias_platform::pmxcfs;
 

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::{Result, ensure};
 use cias_host::system::{Sysroot, System};
 use cias_host::wait::Wait;
-use cias_platform::fencing::ha_status::HaStatus;
+use cias_platform::guests::ha_status::HaStatus;
 use cias_platform::guests::{GuestKind, ha, local};
 
 use super::ha_manager::{REQUEST_TIMEOUT, is_at_work, timed_out};

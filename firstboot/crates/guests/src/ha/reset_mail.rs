@@ -6,7 +6,7 @@ use cias_host::files;
 use cias_host::system::System;
 use cias_notify::Event;
 use cias_notify::event::EventKind;
-use cias_platform::fencing::ha_reset::{self, LOG_ADVICE};
+use cias_platform::cluster::ha_reset::{self, LOG_ADVICE};
 use cias_site::Site;
 
 /// Exists once the previous boot has been examined.

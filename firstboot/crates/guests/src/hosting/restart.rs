@@ -148,7 +148,7 @@ pub fn reset_node(
     if let Err(error) = context.update_report(|report| report.hosted.shutting_down.clear()) {
         log::warn!("the report is not updated before the reset: {error:#}");
     }
-    cias_platform::reset::without_sync(system)?;
+    cias_platform::reboot::without_sync(system)?;
     bail!("this machine must be reset, and `reboot` has not done it")
 }
 

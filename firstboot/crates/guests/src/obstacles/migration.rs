@@ -15,7 +15,7 @@ use cias_host::mounts;
 use cias_host::system::{Sysroot, System};
 use cias_platform::guests::config::{self, DiskSharing, GuestConfig};
 use cias_platform::guests::volume::{LOCAL_STORAGE_PATH, Volume, VolumeLocation, VolumeRole};
-use cias_platform::guests::{GuestKind, host};
+use cias_platform::guests::{GuestKind, volume};
 use cias_platform::storage::Storage;
 use cias_platform::{capabilities, replication};
 use cias_storage::moosefs::mount_point::shared_mounts;
@@ -174,7 +174,7 @@ impl GuestInspection<'_> {
                 .storage
                 .as_ref()
                 .and_then(|name| self.storages.get(name))
-                && !host::migrates_snapshots_of(platform, &disk.name, storage)
+                && !volume::migrates_snapshots_of(platform, &disk.name, storage)
             {
                 self.add_obstacle(format!(
                     "{} has snapshots, which its storage cannot send: delete them",

@@ -8,9 +8,9 @@ use cias_host::outcome::ErrorClass;
 use cias_host::system::{Sysroot, System};
 use cias_platform::cluster::members::Members;
 use cias_platform::cluster::{conf, ha_fencing};
-use cias_platform::fencing::ha_status::{ARM_COMMAND, DISARMED_CAUSE, HaStatus};
 use cias_platform::guests::config::GuestConfig;
 use cias_platform::guests::ha_rules::HaRules;
+use cias_platform::guests::ha_status::{ARM_COMMAND, DISARMED_CAUSE, HaStatus};
 use cias_platform::guests::{GuestKind, ha};
 use cias_platform::replication;
 

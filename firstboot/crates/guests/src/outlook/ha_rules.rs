@@ -8,9 +8,9 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 
 use cias_platform::cluster::members::Members;
-use cias_platform::fencing::ha_status::HaStatus;
 pub(super) use cias_platform::guests::ha::guest_of;
 use cias_platform::guests::ha_rules::HaRules;
+use cias_platform::guests::ha_status::HaStatus;
 
 use super::{Obstacle, ObstacleKind};
 

@@ -25,7 +25,7 @@ use cias_platform::guests::commands::{self, RestoreOptions};
 use cias_platform::guests::config::{self, GuestConfig};
 use cias_platform::guests::settings::GuestSettings;
 use cias_platform::guests::volume::{LOCAL_STORAGE_PATH, Volume, VolumeRole};
-use cias_platform::guests::{GuestKind, archive_link};
+use cias_platform::guests::{GuestKind, vma};
 use cias_platform::pmxcfs::write_shared;
 use cias_platform::storage;
 
@@ -195,7 +195,7 @@ impl GuestRestore<'_> {
         }
 
         match guest.kind {
-            GuestKind::Vm => archive_link::with_accepted_name(root, archive, guest.id, |path| {
+            GuestKind::Vm => vma::with_accepted_name(root, archive, guest.id, |path| {
                 self.unpack_vm(guest.id, path)
             }),
             GuestKind::OpenVz => self.unpack_container(guest, archive),

@@ -249,7 +249,7 @@ fn protect(system: &System, path: &str) -> Result<()> {
         system.runner.run(&on_server.protect())?;
         return Ok(());
     }
-    if storage::of(root).has_protected_backups() {
+    if storage::of(root).has_protected_backups {
         return files::write(&root.path(&format!("{path}.protected")), "", 0o644);
     }
 

@@ -50,8 +50,8 @@ pub(super) fn describe(fix: &Fix) -> String {
 
 pub(super) fn apply(fix: &Fix, system: &System, site: &Site) -> Result<()> {
     let root = &system.root;
-    let shared_conf = cluster::of(root).shared_conf();
-    let local_conf = cluster::of(root).local_conf();
+    let shared_conf = cluster::of(root).shared_conf;
+    let local_conf = cluster::of(root).local_conf;
     match fix {
         Fix::Restart => {
             database::restart_stack(system).context("if its database is damaged: `cias rebuild`")

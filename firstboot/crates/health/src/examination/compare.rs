@@ -193,7 +193,7 @@ fn split_brain(me: &str, answered: &[ReportingNode]) -> Option<Problem> {
 }
 
 fn database_findings(
-    stack: &dyn ClusterStack,
+    stack: &ClusterStack,
     me: &str,
     answered: &[ReportingNode],
     off: &[&ClusterPeer],
@@ -224,13 +224,13 @@ fn database_findings(
 /// What is wrong with one node's database. `donor` is the best node to fetch a database from, which
 /// is `quorate` if any node has quorum.
 fn database_finding(
-    stack: &dyn ClusterStack,
+    stack: &ClusterStack,
     (node, report): &ReportingNode,
     quorate: Option<&ReportingNode>,
     donor: Option<&ReportingNode>,
 ) -> Option<Problem> {
     let finding = |kind, message: &str| Problem::of_node(kind, &node.peer.name, message);
-    let daemon = stack.daemon();
+    let daemon = stack.daemon;
     let name_of = |(source, _): &ReportingNode| source.peer.name.clone();
 
     Some(match (report.pmxcfs, quorate) {
@@ -261,7 +261,7 @@ fn database_finding(
         (_, Some(source)) if source.1.corosync_key_checksum != report.corosync_key_checksum => {
             let message = format!(
                 "its {} is not the cluster's, so that the others do not understand it",
-                stack.key_file()
+                stack.key_file
             );
             finding(FindingKind::ClusterKey, &message).with_fix(Fix::FetchFrom(name_of(source)))
         }
@@ -281,7 +281,7 @@ fn database_finding(
 
 /// Why there is no quorum, although no node that has answered has a fault.
 fn missing_quorum_findings(
-    stack: &dyn ClusterStack,
+    stack: &ClusterStack,
     me: &str,
     answered: &[ReportingNode],
     off: &[&ClusterPeer],
@@ -293,7 +293,7 @@ fn missing_quorum_findings(
     if off.is_empty() {
         let why = format!(
             "all nodes live, and their {} do not find each other; if the network passes their packets, create the cluster again",
-            stack.daemon()
+            stack.daemon
         );
         return vec![finding(&why).with_command(REBUILD_COMMAND)];
     }
@@ -407,7 +407,7 @@ fn clock_findings(root: &Sysroot, answered: &[ReportingNode]) -> Vec<Problem> {
 
 /// The command line with which a node takes the time of `reference`.
 fn copy_time_command(root: &Sysroot, reference: &ClusterPeer) -> String {
-    let options = cluster::of(root).ssh_options(root, &reference.name);
+    let options = cluster::of(root).driver.ssh_options(root, &reference.name);
     let options: String = options
         .iter()
         .flat_map(|option| ["-o ", option, " "])

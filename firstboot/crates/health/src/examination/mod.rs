@@ -15,7 +15,7 @@ use cias_cluster::voting::view::{ElectorView, FailoverReport};
 use cias_host::parallel;
 use cias_host::system::{Sysroot, System};
 use cias_site::Site;
-use cias_state::waits::WaitRecord;
+use cias_state::slow_step::WaitRecord;
 use cias_state::{journal, pause};
 use cias_status_page::problem::{FindingKind, Fix, Problem, UNREACHABLE_PROBLEM};
 use serde::{Deserialize, Serialize};
@@ -89,7 +89,7 @@ pub(crate) fn examine(
     let mut responder = None;
     let stack = cias_platform::cluster::of(root);
     if extent == Extent::ProbesAndMulticast
-        && let Some(group) = stack.multicast_group(&site.site.cluster_name)
+        && let Some(group) = stack.driver.multicast_group(&site.site.cluster_name)
     {
         match ProbeResponder::start(&site.secrets.key, group, me.address) {
             Ok(started) => responder = Some(started),

@@ -212,8 +212,7 @@ impl NodeReport {
                 )
                 .partition(|problem| problem.state.needs_attention());
 
-        let corosync_key =
-            std::fs::read(root.path(cluster::of(root).key_file())).unwrap_or_default();
+        let corosync_key = std::fs::read(root.path(cluster::of(root).key_file)).unwrap_or_default();
         Ok(Self {
             revision: super::PROTOCOL_REVISION,
             findings,

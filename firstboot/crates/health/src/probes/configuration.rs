@@ -12,8 +12,8 @@ use cias_host::runner::Command;
 use cias_host::system::{Sysroot, System};
 use cias_platform::cluster::ha_fencing::{self, HaDaemon};
 use cias_platform::cluster::{self, conf, credentials};
-use cias_platform::fencing::ha_status::{ARM_COMMAND, DISARMED_CAUSE, HaStatus};
 use cias_platform::guests::config::{self, GuestConfig};
+use cias_platform::guests::ha_status::{ARM_COMMAND, DISARMED_CAUSE, HaStatus};
 use cias_platform::guests::{BACKUP_PROGRAM, GuestKind, commands, ha};
 use cias_platform::pmxcfs::{self, BACKUP_SCHEDULE, BACKUP_SCHEDULE_LINK};
 use cias_status_page::problem::{FindingKind, Fix, Problem};
@@ -23,15 +23,15 @@ use super::ProbedNode;
 pub(super) fn check_cluster_conf(system: &System, _: &ProbedNode) -> Option<Problem> {
     let root = &system.root;
     let stack = cluster::of(root);
-    let shared_conf = stack.shared_conf();
-    let local_conf = stack.local_conf();
+    let shared_conf = stack.shared_conf;
+    let local_conf = stack.local_conf;
 
     let message = if !root.exists(shared_conf) {
         format!("{shared_conf} is missing: after a boot each node would stand alone")
     } else if root.read_trimmed(shared_conf) != root.read_trimmed(local_conf) {
         format!(
             "{local_conf} is missing or differs from {shared_conf}: after a boot {} would not find the cluster",
-            stack.daemon()
+            stack.daemon
         )
     } else {
         return None;
@@ -43,7 +43,7 @@ pub(super) fn check_cluster_conf(system: &System, _: &ProbedNode) -> Option<Prob
 /// Compares the address ledger with the cluster's list of nodes.
 pub(super) fn check_half_joined(system: &System, node: &ProbedNode) -> Result<Vec<Problem>> {
     let root = &system.root;
-    if !node.is_master || !root.exists(cluster::of(root).shared_conf()) {
+    if !node.is_master || !root.exists(cluster::of(root).shared_conf) {
         return Ok(Vec::new());
     }
     let ledger = ledger_store::read(root)?;

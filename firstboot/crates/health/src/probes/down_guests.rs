@@ -9,8 +9,8 @@ use cias_guests::outlook::{self, Fate};
 use cias_guests::takeover::site_maintenance;
 use cias_host::system::{Sysroot, System};
 use cias_platform::cluster::members::Members;
-use cias_platform::fencing::ha_status::HaStatus;
 use cias_platform::guests::config::{self, GuestConfig};
+use cias_platform::guests::ha_status::HaStatus;
 use cias_platform::guests::{GuestKind, ha, local, power_tasks};
 use cias_status_page::problem::Problem;
 

@@ -8,7 +8,7 @@ use cias_master::keepalived::BRIDGE;
 use cias_master::keepalived::hidden_vip::HIDDEN_VIP_INTERFACE;
 use cias_platform::cluster;
 use cias_site::NodeIdentity;
-use cias_state::waits::WaitRecord;
+use cias_state::slow_step::WaitRecord;
 use cias_status_page::problem::{FindingKind, Problem};
 
 use super::ProbedNode;
@@ -72,7 +72,9 @@ pub(super) fn check_host_name(system: &System, node: &ProbedNode) -> Result<Opti
 pub(super) fn check_multicast(system: &System, node: &ProbedNode) -> Option<Problem> {
     let root = &system.root;
     let site = &node.site;
-    let group = cluster::of(root).multicast_group(&site.site.cluster_name)?;
+    let group = cluster::of(root)
+        .driver
+        .multicast_group(&site.site.cluster_name)?;
 
     // The probe's port is taken while this node enrols another one, or runs a doctor itself.
     let timeout = node.pace.response_timeout();

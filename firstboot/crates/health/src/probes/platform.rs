@@ -39,7 +39,9 @@ pub(super) fn check_failed_services(system: &System, _: &ProbedNode) -> Result<V
 }
 
 pub(super) fn check_bond(system: &System, _: &ProbedNode) -> Option<Problem> {
-    let message = network::of(&system.root).bond_problem(&system.root)?;
+    let message = network::of(&system.root)
+        .driver
+        .bond_problem(&system.root)?;
     Some(Problem::of_kind(FindingKind::Network, "bond-mode", message))
 }
 

@@ -3,7 +3,7 @@
 use anyhow::Result;
 use cias_host::clock;
 use cias_host::system::System;
-use cias_platform::replication_state::{self, JobState};
+use cias_platform::replication::{self, JobState};
 use cias_status_page::promises::Problem;
 
 use super::backups::local_time;
@@ -14,7 +14,7 @@ use super::{Outcome, ProbedNode, pending, warning};
 const OVERDUE_SECONDS: u64 = 30 * 60;
 
 pub(super) fn check(system: &System, node: &ProbedNode) -> Result<Outcome> {
-    let jobs = replication_state::read(&system.root, &node.identity.name)?;
+    let jobs = replication::job_states(&system.root, &node.identity.name)?;
     if jobs.is_empty() {
         return Ok(None);
     }

@@ -9,6 +9,7 @@
 mod captured_log;
 pub mod cluster;
 mod json_format;
+pub mod network;
 mod skip;
 pub mod sources;
 mod sweep;

@@ -103,7 +103,7 @@ pub fn postinstall(options: &PostinstallOptions, runner: &dyn Runner) -> Result<
     files::write(&in_target("/etc/cias/build.json"), &build, 0o600)?;
     files::create_dir(&in_target("/var/log/cias"), 0o755)?;
     // The automated installer has several logs, which only `cias install` joins into one.
-    if !installer.takes_answer_file() || options.installer_log.exists() {
+    if !installer.takes_answer_file || options.installer_log.exists() {
         let log = files::read(&options.installer_log)?;
         files::write(&in_target("/var/log/cias/install.log"), log, 0o600)?;
     }
@@ -118,7 +118,7 @@ pub fn postinstall(options: &PostinstallOptions, runner: &dyn Runner) -> Result<
         copy_gateway_archive(&beside_region, &in_target(ARCHIVE_ON_NODE))?;
     }
 
-    if installer.installs_sysvinit() {
+    if installer.installs_sysvinit {
         disable_moosefs_services(&options.target, runner)?;
     }
 

@@ -22,7 +22,7 @@ pub fn ensure_supported(platform: Platform, file: &str, site: &Site) -> Result<(
 pub fn ensure_values_supported(platform: Platform, file: &str, site: &Site) -> Result<()> {
     fail_with_first(file, other_version(platform, site).as_slice())?;
     fail_with_first(file, &storage_check::unsupported_keys(platform, site))?;
-    if installer::of(platform).takes_answer_file() {
+    if installer::of(platform).takes_answer_file {
         return Ok(());
     }
     fail_with_first(file, &values_that_need_pve9(site))
@@ -72,7 +72,7 @@ pub fn unsupported_keys(platform: Platform, site: &Site) -> Vec<(String, String,
 
     findings.extend(unsupported_traffic(platform, site));
 
-    if !installer.takes_answer_file() {
+    if !installer.takes_answer_file {
         findings.extend(values_that_need_pve9(site));
         return findings;
     }

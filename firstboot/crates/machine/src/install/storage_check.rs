@@ -16,13 +16,13 @@ pub(super) fn unsupported_keys(platform: Platform, site: &Site) -> Vec<(String, 
         };
         let one_of = |known: &[&str]| format!("use one of {}", known.join(", "));
 
-        let Some(kind) = api.types().iter().find(|it| it.name == entry.kind) else {
-            let known: Vec<&str> = api.types().iter().map(|it| it.name).collect();
+        let Some(kind) = api.types.iter().find(|it| it.name == entry.kind) else {
+            let known: Vec<&str> = api.types.iter().map(|it| it.name).collect();
             let problem = format!("has no type {}", entry.kind);
             report("type", &problem, &one_of(&known));
             continue;
         };
-        if !api.takes_secrets() && site.secrets.storage.contains_key(&entry.name) {
+        if !api.takes_secrets && site.secrets.storage.contains_key(&entry.name) {
             let fix = "remove it, and copy it to /etc/pve/priv/ceph yourself";
             report("name", "takes no keyring", fix);
         }
@@ -49,7 +49,7 @@ pub(super) fn unsupported_keys(platform: Platform, site: &Site) -> Vec<(String, 
     }
 
     if let Some(rules) = &site.backup.retention
-        && !api.has_job_ids()
+        && !api.has_job_ids
         && site.backup.kept_count().is_none()
     {
         let problem = format!("{release} does not support {rules:?}");

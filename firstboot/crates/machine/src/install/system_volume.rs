@@ -55,7 +55,7 @@ impl SystemVolumeLayout {
 
     /// If the volume does not fit on a disk of `disk_size` bytes, returns how many GiB would. Proxmox's
     /// installer would silently ignore a `minfree` that is too large.
-    pub(crate) fn exceeded_limit(&self, installer: &dyn Installer, disk_size: u64) -> Option<u64> {
+    pub(crate) fn exceeded_limit(&self, installer: &Installer, disk_size: u64) -> Option<u64> {
         let bytes = |gib: u32| u64::from(gib) << 30;
         let used = self.disk_limit.map_or(disk_size, bytes).min(disk_size);
         let space = installer.space_beside_system(used, self.swap.map(bytes), bytes(self.max_root));

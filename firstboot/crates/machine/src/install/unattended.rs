@@ -96,7 +96,7 @@ pub(super) fn verify_media(
 }
 
 fn takes_answer_file(root: &Sysroot) -> bool {
-    installer::of(Platform::of(root)).takes_answer_file()
+    installer::of(Platform::of(root)).takes_answer_file
 }
 
 /// The file with the site's region, in the installer whose root is `root`.

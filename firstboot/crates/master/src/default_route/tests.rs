@@ -3,9 +3,9 @@
 use std::net::UdpSocket;
 
 use cias_host::failpoint;
-use cias_host::iptables::testing::{in_new_network, shell};
 use cias_host::system::System;
 use cias_host::testing::Tree;
+use cias_host::testing::network::{in_new_network, shell};
 use cias_site::testing::example_with;
 
 use super::{needs_update, update};

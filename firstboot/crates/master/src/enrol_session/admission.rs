@@ -13,7 +13,7 @@ use cias_site::{Site, describe_value};
 /// What the Master knows.
 pub(crate) struct AdmissionContext<'a> {
     pub(crate) site: &'a Site,
-    pub(crate) stack: &'static dyn ClusterStack,
+    pub(crate) stack: &'static ClusterStack,
     /// The Master's own version of Proxmox VE.
     pub(crate) pve_version: Option<&'a str>,
     /// `None` if the cluster file system is not mounted.
@@ -100,7 +100,7 @@ pub(crate) fn decide_admission(
 
     if let Some(ClusterCapacity::Full(reason)) = context
         .members
-        .map(|members| capacity_for(context.stack.size_limits(), members, name))
+        .map(|members| capacity_for(context.stack.size_limits, members, name))
     {
         return Err(AdmissionRefusal::temporary("full", reason));
     }
@@ -151,7 +151,12 @@ fn check_compatibility(
         ));
     }
 
-    let accepts = |own| context.stack.accepts_version(own, &request.pve_version);
+    let accepts = |own| {
+        context
+            .stack
+            .driver
+            .accepts_version(own, &request.pve_version)
+    };
     if !context.pve_version.is_some_and(accepts) {
         return Err(AdmissionRefusal::temporary(
             "release",

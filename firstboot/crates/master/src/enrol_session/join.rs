@@ -71,6 +71,7 @@ impl MasterSession<'_> {
 
         // Answers the node's multicast probe until the session ends.
         let responder = cluster::of(&self.system.root)
+            .driver
             .multicast_group(&self.site.site.cluster_name)
             .map(|group| ProbeResponder::start(&self.site.secrets.key, group, welcome.address));
         if let Some(Err(error)) = &responder {
@@ -393,7 +394,7 @@ fn join_warning(root: &Sysroot, members: &Members, name: &str) -> Option<String>
             conf::QDEVICE_REMEDY
         ));
     }
-    match capacity_for(cluster::of(root).size_limits(), members, name) {
+    match capacity_for(cluster::of(root).size_limits, members, name) {
         ClusterCapacity::NearLimit(sentence) => Some(sentence),
         _ => None,
     }

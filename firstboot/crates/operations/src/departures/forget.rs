@@ -82,7 +82,7 @@ pub(super) fn require_not_rejoining(ledger: &Ledger, entry: &LedgerEntry) -> Res
 /// Whether the cluster's configuration has the node `name`.
 pub(super) fn is_configured(root: &Sysroot, name: &str) -> Result<bool> {
     let stack = cluster::of(root);
-    let conf = stack.parse_conf(&root.read_text(stack.shared_conf())?);
+    let conf = stack.driver.parse_conf(&root.read_text(stack.shared_conf)?);
     Ok(conf.node_names().iter().any(|node| node == name))
 }
 
@@ -115,7 +115,7 @@ pub(crate) fn forget_departed_node(
 /// could not do so itself.
 fn replace_departed_vote(local_node: &LocalNode, departed: &str) -> Result<()> {
     let root = local_node.root;
-    if cluster::of(root).withdrawal_lowers_quorum() {
+    if cluster::of(root).withdrawal_lowers_quorum {
         return Ok(());
     }
 
@@ -357,7 +357,7 @@ fn clean_up_after(
     for entry in catalog::cluster_entries_of(name) {
         files::remove(&root.path(&entry))?;
     }
-    for file in cluster::of(root).files_naming_nodes() {
+    for file in cluster::of(root).files_naming_nodes {
         let text = files::read_editable(&root.path(file))?.unwrap_or_default();
         if text
             .split([' ', ',', '\n', '"', '\t', ':'])

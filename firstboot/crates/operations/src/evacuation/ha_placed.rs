@@ -11,8 +11,8 @@ use cias_guests::obstacles::has_ha_rules;
 use cias_guests::{GuestMove, Inventory, MoveMethod, Plan};
 use cias_host::system::Sysroot;
 use cias_platform::cluster::durability;
-use cias_platform::fencing::ha_status::HaStatus;
 use cias_platform::guests::config::{self, DiskSharing, GuestConfig};
+use cias_platform::guests::ha_status::HaStatus;
 
 use super::moving;
 use crate::common::local_node::LocalNode;

@@ -84,7 +84,9 @@ fn has_corosync_died(system: &System) -> bool {
 
     // This question repeats for as long as an administrator keeps corosync stopped.
     let runner = cias_platform::programs::quiet_runner();
-    let was_stopped = cluster::of(root).was_stopped_cleanly(&System::new(root.clone(), &runner));
+    let was_stopped = cluster::of(root)
+        .driver
+        .was_stopped_cleanly(&System::new(root.clone(), &runner));
     matches!(was_stopped, Ok(false))
 }
 
@@ -99,7 +101,7 @@ fn restart_and_notify(system: &System, fault: StackFault) -> Result<()> {
     log::info!("agent: {subject}");
 
     let (service, log_file) = match fault {
-        StackFault::CorosyncEnded => (name, cluster::of(root).log_file()),
+        StackFault::CorosyncEnded => (name, cluster::of(root).log_file),
         StackFault::PmxcfsEnded | StackFault::PmxcfsStuck | StackFault::RestartInterrupted => {
             (stack::PMXCFS_SERVICE, None)
         }

@@ -52,7 +52,7 @@ pub(crate) enum StackFault {
 impl StackFault {
     pub(crate) fn daemon(self, root: &Sysroot) -> &'static str {
         match self {
-            Self::CorosyncEnded => cluster::of(root).daemon(),
+            Self::CorosyncEnded => cluster::of(root).daemon,
             Self::PmxcfsEnded | Self::PmxcfsStuck => "pmxcfs",
             Self::RestartInterrupted => "the cluster stack",
         }
@@ -184,7 +184,7 @@ fn restart_for_quorum(
 ) -> Result<()> {
     let root = &system.root;
     let lock = lock_out_operations(root)?;
-    let name = cluster::of(root).daemon();
+    let name = cluster::of(root).daemon;
     log::info!("agent: this node {reason}, and restarts {name}");
     if let Err(error) = restart_daemon(system) {
         log::warn!("agent: {error:#}");

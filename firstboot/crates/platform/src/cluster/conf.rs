@@ -75,23 +75,25 @@ impl ClusterConf {
 /// The configuration on pmxcfs; empty if it is missing, but not if it is unreadable.
 pub fn read_shared(root: &Sysroot) -> Result<ClusterConf> {
     let stack = super::of(root);
-    let text = root.try_read_text(stack.shared_conf())?;
-    Ok(stack.parse_conf(text.unwrap_or_default().trim()))
+    let text = root.try_read_text(stack.shared_conf)?;
+    Ok(stack.driver.parse_conf(text.unwrap_or_default().trim()))
 }
 
 /// This node's copy outside pmxcfs.
 pub fn read_local(root: &Sysroot) -> ClusterConf {
-    read(root, super::of(root).local_conf())
+    read(root, super::of(root).local_conf)
 }
 
 pub(super) fn read(root: &Sysroot, path: &str) -> ClusterConf {
-    super::of(root).parse_conf(&root.read_trimmed(path).unwrap_or_default())
+    super::of(root)
+        .driver
+        .parse_conf(&root.read_trimmed(path).unwrap_or_default())
 }
 
 /// The name of the cluster that this node is configured for, which is empty if the file is damaged.
 pub fn configured_name(root: &Sysroot) -> Option<String> {
     let stack = super::of(root);
-    let path = [stack.shared_conf(), stack.local_conf()]
+    let path = [stack.shared_conf, stack.local_conf]
         .into_iter()
         .find(|path| root.exists(path))?;
     Some(read(root, path).name)

@@ -22,12 +22,12 @@ pub const EDIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Is the shared configuration missing, while the leftovers of an edit exist?
 pub fn is_conf_missing(root: &Sysroot) -> bool {
     pmxcfs::is_mounted(root)
-        && !root.exists(super::of(root).shared_conf())
+        && !root.exists(super::of(root).shared_conf)
         && !edit_leftovers(root).is_empty()
 }
 
 fn edit_leftovers(root: &Sysroot) -> Vec<&'static str> {
-    let mut leftovers = super::of(root).interrupted_edit_files().to_vec();
+    let mut leftovers = super::of(root).interrupted_edit_files.to_vec();
     leftovers.retain(|path| root.exists(path));
     leftovers
 }
@@ -37,17 +37,17 @@ fn edit_leftovers(root: &Sysroot) -> Vec<&'static str> {
 pub fn restore_conf_with_quorum(system: &System) -> Result<()> {
     let root = &system.root;
     let is_intact = Wait::new(system.runner, EDIT_TIMEOUT).until(|| Ok(!is_conf_missing(root)))?;
-    if is_intact || root.try_exists(super::of(root).shared_conf())? {
+    if is_intact || root.try_exists(super::of(root).shared_conf)? {
         return Ok(());
     }
 
-    let shared = super::of(root).shared_conf();
-    let local = super::of(root).local_conf();
+    let shared = super::of(root).shared_conf;
+    let local = super::of(root).local_conf;
     let text = root.read_text(local)?;
 
     // A copy without this node would take it out of the cluster.
     let name = Members::read(root)?.unwrap_or_default().own_name;
-    if !super::of(root).parse_conf(&text).has_node(&name) {
+    if !super::of(root).driver.parse_conf(&text).has_node(&name) {
         return Err(ErrorClass::Refused.error(format!(
             "{local} does not list the node {name}, so {shared} cannot be restored from it: \
              rewrite the file by hand, with the nodes that `pvecm nodes` shows"
@@ -67,8 +67,8 @@ pub fn restore_conf_with_quorum(system: &System) -> Result<()> {
 /// they meet.
 pub fn restore_conf_on_lone_node(system: &System) -> Result<()> {
     let root = &system.root;
-    let shared = super::of(root).shared_conf();
-    let local = super::of(root).local_conf();
+    let shared = super::of(root).shared_conf;
+    let local = super::of(root).local_conf;
     let leftovers = edit_leftovers(root);
     let name = Members::read(root)?.unwrap_or_default().own_name;
 

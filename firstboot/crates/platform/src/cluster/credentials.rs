@@ -41,7 +41,7 @@ pub fn find_missing(root: &Sysroot) -> Result<Vec<String>> {
         }
     }
 
-    let known_hosts = super::of(root).known_hosts_file(&name);
+    let known_hosts = super::of(root).driver.known_hosts_file(&name);
     let known = read_or_empty(root, &known_hosts)?;
     let known_keys: Vec<_> = known.lines().filter_map(PublicKeyLine::parse).collect();
     let is_known = |own: PublicKeyLine| known_keys.iter().any(|key| key.material == own.material);
@@ -53,7 +53,7 @@ pub fn find_missing(root: &Sysroot) -> Result<Vec<String>> {
         missing.push(known_hosts);
     }
 
-    if let Some(link) = super::of(root).known_hosts_link()
+    if let Some(link) = super::of(root).known_hosts_link
         && !std::fs::read_link(root.path(link))
             .is_ok_and(|target| target.ends_with("priv/known_hosts"))
     {
@@ -103,7 +103,7 @@ pub fn create_missing(system: &System) -> Result<()> {
         &pvecm::update_certificates().timeout(UPDATECERTS_TIMEOUT),
     )?;
 
-    let link = super::of(root).known_hosts_link();
+    let link = super::of(root).known_hosts_link;
     let still_missing: Vec<String> = find_missing(root)?
         .into_iter()
         .filter(|path| Some(path.as_str()) != link)

@@ -37,29 +37,29 @@ const WEB_SERVICE: &str = "pveproxy";
 /// Has the daemon exited since pmxcfs was started? Before its first start, `.members` shows no
 /// cluster.
 pub fn has_exited(root: &Sysroot) -> bool {
-    init::is_installed(root, super::of(root).daemon())
+    init::is_installed(root, super::of(root).daemon)
         && matches!(Members::read(root), Ok(Some(members)) if members.cluster.is_some())
         && !processes::is_running(root, "corosync")
 }
 
 /// Starts the daemon. Returns the error text, which is empty after a success.
 pub fn start(system: &System) -> Result<String> {
-    super::of(&system.root).start_daemon(system)
+    super::of(&system.root).driver.start_daemon(system)
 }
 
 /// Starts the daemon, and waits until pmxcfs has noticed. Quorum may need more nodes than this one.
 pub fn start_and_wait(system: &System) -> Result<()> {
     let root = &system.root;
     let stack = super::of(root);
-    let daemon = stack.daemon();
+    let daemon = stack.daemon;
     let failure = start(system)?;
     ensure!(
         !has_exited(root),
         "{daemon} does not start ({failure}): {} shows why",
-        stack.log_advice()
+        stack.log_advice
     );
 
-    if !stack.pmxcfs_always_reconnects() {
+    if !stack.pmxcfs_always_reconnects {
         restart_pmxcfs_unless_writable(system)?;
     }
     let has_reconnected = liveness::wait_until(system.runner, RECONNECT_TIMEOUT, || {
@@ -111,7 +111,7 @@ pub fn restart_to_end_split(system: &System) -> Result<()> {
 
 fn restart(system: &System, pause: Duration) -> Result<()> {
     let root = &system.root;
-    super::of(root).require_stoppable(root)?;
+    super::of(root).driver.require_stoppable(root)?;
     interruption::marked(root, RESTART_MARKER, || stop_and_start(system, pause))
 }
 
@@ -128,7 +128,7 @@ fn stop_and_start(system: &System, pause: Duration) -> Result<()> {
         if has_clvm {
             init::force(system, CLVM_SERVICE, ServiceAction::Stop)?;
         }
-        stop(system, stack.daemon())?;
+        stop(system, stack.daemon)?;
         system.runner.sleep(pause)?;
         start_and_wait(system)?;
         liveness::wait_until(system.runner, RECONNECT_TIMEOUT, || {

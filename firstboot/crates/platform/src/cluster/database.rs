@@ -24,7 +24,7 @@ const DATABASE_FILES: [&str; 3] = [DATABASE_WAL, DATABASE_SHM, DATABASE_FILE];
 
 /// The files beside the database that a node needs to return to its cluster.
 pub(super) fn membership_paths(root: &Sysroot) -> [&'static str; 2] {
-    [super::of(root).local_conf(), super::of(root).key_file()]
+    [super::of(root).local_conf, super::of(root).key_file]
 }
 
 /// What a member needs to fetch the database from the other nodes.
@@ -42,15 +42,14 @@ impl MembershipFiles {
         if daemon::has_exited(root) {
             return Err(ErrorClass::TryLater.error(format!(
                 "its {} has ended, so it cannot pass its database on: `{}` there",
-                stack.daemon(),
-                stack.start_advice()
+                stack.daemon, stack.start_advice
             )));
         }
         liveness::refuse_false_quorum(root)?;
 
         Ok(Self {
-            conf: root.read_text(stack.shared_conf())?,
-            key: std::fs::read(root.path(stack.key_file()))?,
+            conf: root.read_text(stack.shared_conf)?,
+            key: std::fs::read(root.path(stack.key_file))?,
         })
     }
 
@@ -78,13 +77,13 @@ impl MembershipFiles {
     /// from the same cluster and still has the node. The daemon reads it at its next start.
     pub fn install_newer_conf(&self, root: &Sysroot, me: &str) -> Result<()> {
         let stack = super::of(root);
-        let path = stack.local_conf();
+        let path = stack.local_conf;
         let own = conf::read_local(root);
-        let offered = stack.parse_conf(&self.conf);
-        let own_key = std::fs::read(root.path(stack.key_file())).unwrap_or_default();
+        let offered = stack.driver.parse_conf(&self.conf);
+        let own_key = std::fs::read(root.path(stack.key_file)).unwrap_or_default();
 
         let obstacle = if own_key != self.key {
-            format!("belongs to a cluster with another {}", stack.key_file())
+            format!("belongs to a cluster with another {}", stack.key_file)
         } else if offered.version <= own.version {
             "is not newer".to_owned()
         } else if !offered.has_node(me) {
@@ -138,7 +137,7 @@ pub fn discard(root: &Sysroot, prefix: &str) -> Result<()> {
 }
 
 fn remove_membership(root: &Sysroot) -> Result<()> {
-    if let Some(directory) = super::of(root).state_dir() {
+    if let Some(directory) = super::of(root).state_dir {
         for name in root.try_list_dir(directory)? {
             let path = root.path(&format!("{directory}/{name}"));
             if path.is_file() {
@@ -156,7 +155,7 @@ fn remove_membership(root: &Sysroot) -> Result<()> {
 /// Renames a corosync key that is left over from an earlier cluster or an interrupted `pvecm`,
 /// because `pvecm` refuses to run while there is one.
 pub fn set_aside_stale_key(root: &Sysroot) -> Result<()> {
-    let key = super::of(root).key_file();
+    let key = super::of(root).key_file;
     if !root.exists(key) {
         return Ok(());
     }

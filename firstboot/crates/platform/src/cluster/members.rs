@@ -138,7 +138,7 @@ pub fn ssh_arguments(root: &Sysroot, address: Ipv4Addr) -> Vec<String> {
         .iter()
         .find(|(_, node)| node.ip == Some(address));
     let options = member.map_or(Vec::new(), |(name, _)| {
-        super::of(root).ssh_options(root, name)
+        super::of(root).driver.ssh_options(root, name)
     });
     options
         .into_iter()
@@ -149,7 +149,7 @@ pub fn ssh_arguments(root: &Sysroot, address: Ipv4Addr) -> Vec<String> {
 /// Whether this node is configured for a cluster, even if that is not reachable now.
 pub fn is_cluster_configured(root: &Sysroot) -> bool {
     let stack = super::of(root);
-    root.exists(stack.shared_conf()) || root.exists(stack.local_conf())
+    root.exists(stack.shared_conf) || root.exists(stack.local_conf)
 }
 
 /// From so many nodes on, each join causes a warning (docs/dev/facts.md 16).
@@ -278,7 +278,7 @@ mod tests {
     }
 
     fn limits(platform: Platform) -> SizeLimits {
-        crate::cluster::of_platform(platform).size_limits()
+        crate::cluster::of_platform(platform).size_limits
     }
 
     #[test]

@@ -32,7 +32,7 @@ pub fn create(cluster_name: &str, links: &LinkAddresses) -> Command {
 
 /// Joins this node to the cluster of the node at `member`.
 pub fn join(root: &Sysroot, member: Ipv4Addr, links: &LinkAddresses) -> Command {
-    let options = super::of(root).join_options().iter().copied();
+    let options = super::of(root).join_options.iter().copied();
     let mut command = pvecm().args(["add", &member.to_string()]).args(options);
     for (number, address) in links {
         command = command

@@ -77,7 +77,7 @@ pub fn restart_services(system: &System, services: &[&str]) -> Result<()> {
 /// Starts the services that have failed for want of pmxcfs. A failure is only logged, since the
 /// doctor reports it.
 pub fn start_failed_services(system: &System) -> Result<()> {
-    for service in super::of(&system.root).services_failing_without_pmxcfs() {
+    for service in super::of(&system.root).services_failing_without_pmxcfs {
         let state = Command::new("systemctl").args(["is-failed", service]);
         if system.runner.output(&state)?.stdout.trim() != "failed" {
             continue;
@@ -92,14 +92,14 @@ pub fn start_failed_services(system: &System) -> Result<()> {
 
 /// Fails if the stack cannot be stopped here without harm to guests.
 pub fn require_stoppable(root: &Sysroot) -> Result<()> {
-    super::of(root).require_stoppable(root)
+    super::of(root).driver.require_stoppable(root)
 }
 
 /// Stops pmxcfs and the daemon, even if they hang. Guests keep running. The caller has disarmed the
 /// HA manager, with [`super::ha_fencing`].
 pub fn stop(system: &System) -> Result<()> {
     require_stoppable(&system.root)?;
-    super::of(&system.root).stop_all(system)
+    super::of(&system.root).driver.stop_all(system)
 }
 
 /// Ends every pmxcfs, even one that hangs, and unmounts what it leaves behind.
@@ -125,10 +125,10 @@ pub(super) fn unmount_dead_pmxcfs(system: &System) -> Result<()> {
 /// Their error texts do not matter: they may not be running or installed.
 pub fn withdraw_with_dependents(system: &System) -> Result<()> {
     let stack = super::of(&system.root);
-    for service in stack.dependent_services() {
+    for service in stack.dependent_services {
         init::force(system, service, ServiceAction::Stop)?;
     }
-    stack.withdraw(system)?;
+    stack.driver.withdraw(system)?;
     Ok(())
 }
 
@@ -141,7 +141,7 @@ pub fn start(system: &System) -> Result<()> {
     );
     wait_for_mount(system)?;
 
-    super::of(&system.root).start_after_pmxcfs(system)?;
+    super::of(&system.root).driver.start_after_pmxcfs(system)?;
     restart_services(system, &DATABASE_READERS)
 }
 
@@ -169,7 +169,7 @@ pub fn finish_restart(system: &System) -> Result<()> {
         restart_pmxcfs(system)?;
     }
     let had_daemon = processes::is_running(root, "corosync");
-    super::of(root).start_after_pmxcfs(system)?;
+    super::of(root).driver.start_after_pmxcfs(system)?;
     if !had_daemon {
         daemon::start_and_wait(system)?;
     }
@@ -184,8 +184,8 @@ pub fn finish_restart(system: &System) -> Result<()> {
         let stack = super::of(root);
         bail!(
             "{} does not start: {} shows why",
-            stack.daemon(),
-            stack.log_advice()
+            stack.daemon,
+            stack.log_advice
         );
     }
 

@@ -17,7 +17,9 @@ const RELOAD_TIMEOUT: Duration = Duration::from_secs(5);
 /// Gives the nodes that are online quorum, until the daemon restarts or another node joins. The
 /// caller must know that the absent nodes cannot have one, too.
 pub fn accept_present(system: &System) -> Result<()> {
-    let votes = super::of(&system.root).lowest_expected_votes(system)?;
+    let votes = super::of(&system.root)
+        .driver
+        .lowest_expected_votes(system)?;
     system
         .runner
         .run(&pvecm::expect_votes(votes).timeout(PVECM_TIMEOUT))?;

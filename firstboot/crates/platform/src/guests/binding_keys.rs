@@ -4,11 +4,21 @@
 use std::path::Path;
 
 use super::config::DiskSharing;
-use super::host::knows_key;
 use super::settings::current_lines;
 use super::volume::{Storages, VolumeLocation};
 use crate::Platform;
 use crate::storage::MOOSEFS_MOUNT_POINT;
+
+/// The keys of VMs in qemu-server 9.2 and of containers in pve-container 6.1, without their numbers.
+/// `lxc.*` is left out on purpose: only its value tells whether such a line needs the node.
+const PVE9_KEYS: &str = "acpi affinity agent allow-ksm amd-sev arch args audio autostart balloon bios boot \
+    bootdisk cicustom cipassword citype ciupgrade ciuser cmode console cores cpu cpulimit cpuunits debug \
+    description dev efidisk entrypoint env features freeze hookscript hostname hostpci hotplug hugepages ide \
+    intel-tdx ipconfig ivshmem keephugepages keyboard kvm localtime lock machine memory meta migrate_downtime \
+    migrate_speed mp name nameserver net numa onboot ostype parallel parent protection reboot rng rootfs \
+    running-nets-host-mtu runningcpu runningmachine sata scsi scsihw searchdomain serial shares smbios smp snaptime sockets \
+    spice_enhancements sshkeys startdate startup swap tablet tags tdf template timezone tpmstate tty \
+    unprivileged unused usb vcpus vga virtio virtiofs vmgenid vmstate vmstatestorage watchdog";
 
 /// The beginnings of the keys whose paths are inside the container.
 const KEYS_WITH_GUEST_PATHS: [&str; 3] = ["lxc.apparmor.", "lxc.environment", "lxc.init."];
@@ -64,6 +74,12 @@ pub(super) fn find(
     keys.sort();
     keys.dedup();
     keys
+}
+
+/// Whether we know what this key of a guest means. Proxmox VE 3.2 gets no new keys.
+fn knows_key(platform: Platform, key: &str) -> bool {
+    let name = key.trim_end_matches(char::is_numeric);
+    platform == Platform::Pve3 || PVE9_KEYS.split(' ').any(|known| known == name)
 }
 
 fn names_device(key: &str, value: &str) -> bool {

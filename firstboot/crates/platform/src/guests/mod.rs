@@ -1,18 +1,19 @@
 //! VMs and containers: their configurations, and the programs that act on them.
 
-pub mod archive_link;
 mod binding_keys;
 pub mod commands;
 pub mod config;
 pub mod datasets;
 pub mod ha;
 pub mod ha_rules;
-pub mod host;
+pub mod ha_status;
 pub mod list;
 pub mod local;
 pub mod lvm;
 pub mod power_tasks;
 pub mod presence;
+#[cfg(test)]
+mod pve9_tests;
 pub mod settings;
 pub mod snippets;
 pub mod vma;

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use crate::Platform;
 use crate::storage::{MOOSEFS_MOUNT_POINT, Storage};
 
 /// Where Proxmox VE mounts each NAS.
@@ -202,6 +203,16 @@ impl Volume {
     pub fn is_local(&self) -> bool {
         self.location == VolumeLocation::Local
     }
+}
+
+/// Whether a migration can copy this volume on a local `storage` if it has snapshots.
+pub fn migrates_snapshots_of(platform: Platform, volume: &str, storage: &Storage) -> bool {
+    if platform == Platform::Pve3 {
+        return true;
+    }
+    let has_them_inside =
+        volume.rsplit('.').next() == Some("qcow2") && !storage.has_flag("snapshot-as-volume-chain");
+    has_them_inside || ["btrfs", "zfspool"].contains(&storage.kind.as_str())
 }
 
 /// Whether a volume is called `vm-ID-cloudinit`, with or without the extension of a format.

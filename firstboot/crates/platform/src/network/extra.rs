@@ -34,11 +34,7 @@ struct StanzaAddress {
 }
 
 /// The interfaces of the node that has `lan_address`, each after the one below it.
-pub fn interfaces(
-    stack: &dyn NetworkStack,
-    site: &Site,
-    lan_address: Ipv4Addr,
-) -> Vec<ExtraInterface> {
+pub fn interfaces(stack: &NetworkStack, site: &Site, lan_address: Ipv4Addr) -> Vec<ExtraInterface> {
     let mut all: Vec<ExtraInterface> = Vec::new();
     for network in &site.networks {
         let mut layers = layers(stack, site, network);
@@ -63,13 +59,13 @@ pub fn interfaces(
 }
 
 /// The names of the [`interfaces`], which are the same on all nodes.
-pub fn interface_names(stack: &dyn NetworkStack, site: &Site) -> Vec<String> {
+pub fn interface_names(stack: &NetworkStack, site: &Site) -> Vec<String> {
     let all = interfaces(stack, site, site.network.founder);
     all.into_iter().map(|interface| interface.name).collect()
 }
 
 /// The interfaces of one network, from the bottom up.
-fn layers(stack: &dyn NetworkStack, site: &Site, network: &ExtraNetwork) -> Vec<ExtraInterface> {
+fn layers(stack: &NetworkStack, site: &Site, network: &ExtraNetwork) -> Vec<ExtraInterface> {
     let layer = |name: &str| ExtraInterface {
         name: name.to_owned(),
         bond: network.bond(),
@@ -91,13 +87,13 @@ fn layers(stack: &dyn NetworkStack, site: &Site, network: &ExtraNetwork) -> Vec<
 
     if let Some(vlan) = network.vlan {
         top = format!("{top}.{vlan}");
-        if stack.has_vlan_stanzas() {
+        if stack.has_vlan_stanzas {
             layers.push(layer(&top));
         }
     }
 
     if let Some(bridge) = network.bridge()
-        && (network.carries(Traffic::Guests) || !stack.has_vlan_stanzas())
+        && (network.carries(Traffic::Guests) || !stack.has_vlan_stanzas)
     {
         layers.push(ExtraInterface {
             bridge_port: Some(top),
@@ -109,8 +105,8 @@ fn layers(stack: &dyn NetworkStack, site: &Site, network: &ExtraNetwork) -> Vec<
 }
 
 /// Why `stack` cannot put `traffic` into another network than the LAN, if it cannot.
-pub fn obstacle(stack: &dyn NetworkStack, traffic: Traffic) -> Option<&'static str> {
-    if stack.separates_cluster_traffic() {
+pub fn obstacle(stack: &NetworkStack, traffic: Traffic) -> Option<&'static str> {
+    if stack.separates_cluster_traffic {
         return None;
     }
     match traffic {

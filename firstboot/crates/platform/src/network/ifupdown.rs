@@ -9,22 +9,27 @@ use cias_host::runner::Command;
 use cias_host::system::{Sysroot, System};
 use serde_json::json;
 
-use super::{NetworkStack, NicName};
+use super::{NetworkDriver, NetworkStack, NicName};
 
 /// The udev rules that name the NICs.
 pub const UDEV_RULES_FILE: &str = "/etc/udev/rules.d/70-persistent-net.rules";
 
-pub(super) struct Ifupdown;
+pub(super) const IFUPDOWN: NetworkStack = NetworkStack {
+    interfaces_template: include_str!("../../../../../overlay/templates/interfaces.j2"),
+    included_dir: None,
+    nic_name_stem: "eth",
+    // Kernel 2.6.32 hands such frames straight to the bond's VLAN (docs/dev/media.md).
+    taps_see_stripped_frames: false,
+    // The web interface would sort a VLAN's stanza before the bond's (docs/dev/facts.md 9).
+    has_vlan_stanzas: false,
+    separates_cluster_traffic: false,
+    sshd_looks_up_clients: true,
+    driver: &Ifupdown,
+};
 
-impl NetworkStack for Ifupdown {
-    fn interfaces_template(&self) -> &'static str {
-        include_str!("../../../../../overlay/templates/interfaces.j2")
-    }
+struct Ifupdown;
 
-    fn included_dir(&self) -> Option<&'static str> {
-        None
-    }
-
+impl NetworkDriver for Ifupdown {
     fn nic_name_files(&self, names: &[NicName]) -> Result<Vec<(String, String)>> {
         let rules = render(
             "70-persistent-net.rules",
@@ -32,10 +37,6 @@ impl NetworkStack for Ifupdown {
             json!({ "rules": names }),
         )?;
         Ok(vec![(UDEV_RULES_FILE.to_owned(), rules)])
-    }
-
-    fn nic_name_stem(&self) -> &'static str {
-        "eth"
     }
 
     fn apply_address(&self, system: &System, _address: Ipv4Addr) -> Result<()> {
@@ -52,24 +53,6 @@ impl NetworkStack for Ifupdown {
         system.runner.output(&Command::new("ifdown").arg(name))?;
         system.runner.run(&Command::new("ifup").arg(name))?;
         Ok(())
-    }
-
-    /// Kernel 2.6.32 hands them straight to the bond's VLAN (docs/dev/media.md).
-    fn taps_see_stripped_frames(&self) -> bool {
-        false
-    }
-
-    /// The web interface would sort it before the bond's (docs/dev/facts.md 9).
-    fn has_vlan_stanzas(&self) -> bool {
-        false
-    }
-
-    fn separates_cluster_traffic(&self) -> bool {
-        false
-    }
-
-    fn sshd_looks_up_clients(&self) -> bool {
-        true
     }
 
     /// cman needs multicast, which the doctor tests directly.

@@ -8,23 +8,26 @@ use cias_host::render::render;
 use cias_host::runner::Command;
 use cias_host::system::{Sysroot, System};
 
-use super::{NetworkStack, NicName};
+use super::{NetworkDriver, NetworkStack, NicName};
 
 /// The modes that may send a peer's packets over a link that is up but passes nothing. Proxmox
 /// advises against them under corosync (docs/dev/facts-pve-9.md 6.2).
 const BALANCING_MODES: [&str; 4] = ["balance-rr", "balance-xor", "balance-tlb", "balance-alb"];
 
-pub(super) struct Ifupdown2;
+pub(super) const IFUPDOWN2: NetworkStack = NetworkStack {
+    interfaces_template: include_str!("../../../../../overlay/templates/interfaces-ifupdown2.j2"),
+    included_dir: Some("/etc/network/interfaces.d"),
+    nic_name_stem: "nic",
+    taps_see_stripped_frames: true,
+    has_vlan_stanzas: true,
+    separates_cluster_traffic: true,
+    sshd_looks_up_clients: false,
+    driver: &Ifupdown2,
+};
 
-impl NetworkStack for Ifupdown2 {
-    fn interfaces_template(&self) -> &'static str {
-        include_str!("../../../../../overlay/templates/interfaces-ifupdown2.j2")
-    }
+struct Ifupdown2;
 
-    fn included_dir(&self) -> Option<&'static str> {
-        Some("/etc/network/interfaces.d")
-    }
-
+impl NetworkDriver for Ifupdown2 {
     /// The first file that matches a NIC counts, so Proxmox's `50-pmx-*.link` and an
     /// administrator's files override ours.
     fn nic_name_files(&self, names: &[NicName]) -> Result<Vec<(String, String)>> {
@@ -35,10 +38,6 @@ impl NetworkStack for Ifupdown2 {
             files.push((path, render("nic.link", template, nic)?));
         }
         Ok(files)
-    }
-
-    fn nic_name_stem(&self) -> &'static str {
-        "nic"
     }
 
     /// ifupdown2 changes an interface that is up, so the bond keeps its links.
@@ -61,22 +60,6 @@ impl NetworkStack for Ifupdown2 {
     fn apply_stanza(&self, system: &System, name: &str) -> Result<()> {
         system.runner.run(&Command::new("ifup").arg(name))?;
         Ok(())
-    }
-
-    fn taps_see_stripped_frames(&self) -> bool {
-        true
-    }
-
-    fn has_vlan_stanzas(&self) -> bool {
-        true
-    }
-
-    fn separates_cluster_traffic(&self) -> bool {
-        true
-    }
-
-    fn sshd_looks_up_clients(&self) -> bool {
-        false
     }
 
     fn bond_problem(&self, root: &Sysroot) -> Option<String> {

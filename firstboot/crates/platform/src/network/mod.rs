@@ -30,18 +30,29 @@ pub struct NicName<'a> {
 }
 
 /// What differs between Debian 7's network and Debian 13's.
-pub trait NetworkStack: Sync {
+#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
+pub struct NetworkStack {
     /// The template of `/etc/network/interfaces`.
-    fn interfaces_template(&self) -> &'static str;
-
+    pub interfaces_template: &'static str,
     /// The directory of further interface files that the template includes, if it has one.
-    fn included_dir(&self) -> Option<&'static str>;
+    pub included_dir: Option<&'static str>,
+    /// With a number after it, the name for a NIC that has no usable one.
+    pub nic_name_stem: &'static str,
+    /// Whether a tap on a member of a bond sees the frames whose VLAN tag the NIC has stripped.
+    pub taps_see_stripped_frames: bool,
+    /// Whether a VLAN can have its own stanza. Otherwise the stanza of a bridge creates it.
+    pub has_vlan_stanzas: bool,
+    /// Whether corosync, migrations and `MooseFS` can use other networks than the LAN.
+    pub separates_cluster_traffic: bool,
+    /// Whether sshd asks a name server about each client, unless it is told not to.
+    pub sshd_looks_up_clients: bool,
+    pub driver: &'static dyn NetworkDriver,
+}
 
+/// The work that each network stack does in its own way.
+pub trait NetworkDriver: Sync {
     /// Path and text of the files that give the NICs their `names` from the next boot on.
     fn nic_name_files(&self, names: &[NicName]) -> Result<Vec<(String, String)>>;
-
-    /// With a number after it, the name for a NIC that has no usable one.
-    fn nic_name_stem(&self) -> &'static str;
 
     /// Gives the bridge the `address` that its stanza has just got.
     fn apply_address(&self, system: &System, address: Ipv4Addr) -> Result<()>;
@@ -52,30 +63,18 @@ pub trait NetworkStack: Sync {
     /// Brings the interface `name` up as its stanza says now, whether or not it is up already.
     fn apply_stanza(&self, system: &System, name: &str) -> Result<()>;
 
-    /// Whether a tap on a member of a bond sees the frames whose VLAN tag the NIC has stripped.
-    fn taps_see_stripped_frames(&self) -> bool;
-
-    /// Whether a VLAN can have its own stanza. Otherwise the stanza of a bridge creates it.
-    fn has_vlan_stanzas(&self) -> bool;
-
-    /// Whether corosync, migrations and `MooseFS` can use other networks than the LAN.
-    fn separates_cluster_traffic(&self) -> bool;
-
-    /// Whether sshd asks a name server about each client, unless it is told not to.
-    fn sshd_looks_up_clients(&self) -> bool;
-
     /// What is wrong with the running bond for the cluster's traffic, and what to do about it.
     fn bond_problem(&self, root: &Sysroot) -> Option<String>;
 }
 
 /// The network stack of the machine at `root`.
-pub fn of(root: &Sysroot) -> &'static dyn NetworkStack {
+pub fn of(root: &Sysroot) -> &'static NetworkStack {
     of_platform(Platform::of(root))
 }
 
-pub fn of_platform(platform: Platform) -> &'static dyn NetworkStack {
+pub fn of_platform(platform: Platform) -> &'static NetworkStack {
     match platform {
-        Platform::Pve3 => &ifupdown::Ifupdown,
-        Platform::Pve9 => &ifupdown2::Ifupdown2,
+        Platform::Pve3 => &ifupdown::IFUPDOWN,
+        Platform::Pve9 => &ifupdown2::IFUPDOWN2,
     }
 }

@@ -25,7 +25,7 @@ use cias_host::{files, interfaces};
 use cias_machine::data_disks::FormatRecord;
 use cias_machine::facts::ServerFacts;
 use cias_machine::install::site_check;
-use cias_master::action_outcome::ActionOutcome;
+use cias_master::ActionOutcome;
 use cias_master::bring_up;
 use cias_platform::cluster::stack::PMXCFS_SERVICE;
 use cias_platform::{Platform, adoption, init, network};
@@ -294,7 +294,9 @@ fn restart_network(system: &System, site: &Site) -> Result<()> {
 
     let vlans = site.network.guest_vlans.iter().copied();
     let guest_bridges: Vec<String> = vlans.map(interfaces::guest_bridge).collect();
-    network::of(&system.root).apply_interfaces(system, &guest_bridges)?;
+    network::of(&system.root)
+        .driver
+        .apply_interfaces(system, &guest_bridges)?;
     if journal::read(&system.root)?.is_some_and(|state| state.identity.is_some()) {
         networks::bring_up(system, site)?;
     }

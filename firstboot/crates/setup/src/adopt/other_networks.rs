@@ -27,7 +27,7 @@ struct Stanza {
 /// The reasons to refuse, each with its remedy. `nics` are those that would join the bond. Where our
 /// file includes no others, a network has no place to move to, and the old file is only backed up.
 pub(super) fn refusals(root: &Sysroot, site: &Site, nics: &[Nic]) -> Vec<String> {
-    let Some(directory) = network::of(root).included_dir() else {
+    let Some(directory) = network::of(root).included_dir else {
         return Vec::new();
     };
     let mut ours = our_interfaces(site);

@@ -37,7 +37,7 @@ impl ServerSurvey {
     pub(crate) fn read(root: &Sysroot, facts: &ServerFacts) -> Result<Self> {
         let stack = cluster::of(root);
         // What a cluster may have left on a node (docs/dev/facts.md 16).
-        let mut cluster_files = vec![stack.shared_conf(), stack.local_conf(), stack.key_file()];
+        let mut cluster_files = vec![stack.shared_conf, stack.local_conf, stack.key_file];
         cluster_files.retain(|path| root.exists(path));
 
         Ok(Self {

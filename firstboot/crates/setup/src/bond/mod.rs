@@ -29,7 +29,7 @@ pub fn has_other_use(root: &Sysroot, nic: &str) -> Result<bool> {
         INTERFACES_FILE.to_owned(),
         PENDING_INTERFACES_FILE.to_owned(),
     ];
-    if let Some(directory) = network::of(root).included_dir() {
+    if let Some(directory) = network::of(root).included_dir {
         let names = root.try_list_dir(directory)?;
         paths.extend(names.iter().map(|name| format!("{directory}/{name}")));
     }

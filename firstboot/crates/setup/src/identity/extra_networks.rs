@@ -9,7 +9,7 @@ use cias_site::Site;
 
 /// The stanzas of those networks for which the server has NICs.
 pub(super) fn stanzas(
-    stack: &dyn NetworkStack,
+    stack: &NetworkStack,
     site: &Site,
     nics: &[Nic],
     lan_address: Ipv4Addr,

@@ -10,11 +10,11 @@ use cias_site::{NicRules, values};
 
 /// Path and text of the files that name the NICs. Unused NICs are named too, or they could take the
 /// name of a NIC that is used.
-pub(super) fn name_files(stack: &dyn NetworkStack, nics: &[Nic]) -> Result<Vec<(String, String)>> {
+pub(super) fn name_files(stack: &NetworkStack, nics: &[Nic]) -> Result<Vec<(String, String)>> {
     let names: Vec<NicName> = with_final_names(stack, nics)
         .map(|(nic, name)| identify(nics, nic, name))
         .collect();
-    stack.nic_name_files(&names)
+    stack.driver.nic_name_files(&names)
 }
 
 /// A NIC is recognised by its MAC address, and also by its slot if the address is not unique. A
@@ -44,10 +44,10 @@ fn identify<'f>(nics: &'f [Nic], nic: &'f Nic, name: String) -> NicName<'f> {
 /// Each Ethernet NIC with its name, or with a free one if its name is left over from a failed
 /// rename.
 fn with_final_names<'f>(
-    stack: &dyn NetworkStack,
+    stack: &NetworkStack,
     nics: &'f [Nic],
 ) -> impl Iterator<Item = (&'f Nic, String)> {
-    let stem = stack.nic_name_stem();
+    let stem = stack.nic_name_stem;
     let mut free_names = (0..)
         .map(move |n| format!("{stem}{n}"))
         .filter(|name| nics.iter().all(|nic| nic.name != *name));

@@ -55,7 +55,7 @@ impl IdentityPlan {
         facts: &ServerFacts,
         settled: SettledRole,
         existing: &ExistingFiles,
-        stack: &dyn NetworkStack,
+        stack: &NetworkStack,
     ) -> Result<Self> {
         let (role, identity, waiting_reason) = match settled {
             SettledRole::Founder(identity) => (NodeRole::Founder, Some(identity), None),
@@ -136,7 +136,7 @@ fn kept_interfaces(
 }
 
 fn render_interfaces(
-    stack: &dyn NetworkStack,
+    stack: &NetworkStack,
     site: &Site,
     facts: &ServerFacts,
     identity: Option<&NodeIdentity>,
@@ -146,7 +146,7 @@ fn render_interfaces(
         .map(|identity| extra_networks::stanzas(stack, site, &facts.nics, identity.address));
     render(
         "interfaces",
-        stack.interfaces_template(),
+        stack.interfaces_template,
         context! {
             nics => Serde(facts.used_nics().collect::<Vec<_>>()),
             miimon => net.bond_miimon,

@@ -6,9 +6,9 @@ use std::ops::RangeInclusive;
 use std::os::fd::AsRawFd;
 
 use cias_cluster::peers::{self, ClusterPeer};
-use cias_host::iptables::testing::{in_new_network, shell};
 use cias_host::system::System;
 use cias_host::testing::Tree;
+use cias_host::testing::network::{in_new_network, shell};
 use cias_site::testing::example_with;
 use nix::sys::socket::{self, AddressFamily, SockFlag, SockType, SockaddrIn};
 

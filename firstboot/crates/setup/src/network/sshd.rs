@@ -21,7 +21,7 @@ const USE_DNS_LINES: &str =
 
 /// Is the keyword missing, or has sshd not read it yet?
 pub(super) fn is_due(system: &System, _site: &Site) -> Result<bool> {
-    if !network::of(&system.root).sshd_looks_up_clients() {
+    if !network::of(&system.root).sshd_looks_up_clients {
         return Ok(false);
     }
 

@@ -13,7 +13,7 @@ use cias_host::system::{Sysroot, System};
 use cias_notify::mail;
 use cias_platform::backup_jobs::{self, APPLIED_JOBS_FILE, BackupJobs, JobOptions};
 use cias_platform::pmxcfs::{self, BACKUP_SCHEDULE};
-use cias_platform::storage::{self, Pve3Storages, Pve9Storages, StorageApi};
+use cias_platform::storage::{self, PVE3_STORAGES, PVE9_STORAGES, StorageApi};
 use cias_site::{BackupConfig, Site};
 
 use super::schedule::{
@@ -79,7 +79,7 @@ pub(crate) struct JobPlan {
 
 impl JobPlan {
     pub(crate) fn read(root: &Sysroot, settings: &ScheduleSettings) -> Result<Self> {
-        if storage::of(root).has_job_ids() {
+        if storage::of(root).has_job_ids {
             return Self::with_ids(root, settings);
         }
 
@@ -99,7 +99,7 @@ impl JobPlan {
             actions: Vec::new(),
             crontab: Some(table.text()).filter(|text| *text != old_text),
             record,
-            wanted: to_record(&Pve3Storages, wanted, settings.backup),
+            wanted: to_record(&PVE3_STORAGES, wanted, settings.backup),
         })
     }
 
@@ -116,7 +116,7 @@ impl JobPlan {
             ),
             crontab: None,
             record,
-            wanted: to_record(&Pve9Storages, wanted, settings.backup),
+            wanted: to_record(&PVE9_STORAGES, wanted, settings.backup),
         })
     }
 
@@ -154,10 +154,10 @@ fn has_default_limit(id: &str, backup: &BackupConfig) -> bool {
     id != GUESTS_JOB || backup.retention.is_none()
 }
 
-fn to_record(api: &dyn StorageApi, mut jobs: BackupJobs, backup: &BackupConfig) -> BackupJobs {
+fn to_record(api: &StorageApi, mut jobs: BackupJobs, backup: &BackupConfig) -> BackupJobs {
     for (id, job) in &mut jobs {
         if has_default_limit(id, backup)
-            && let Some((name, limit)) = job.remove_entry(api.retention_property())
+            && let Some((name, limit)) = job.remove_entry(api.retention_property)
         {
             job.insert(format!("{DEFAULT_LIMIT_PREFIX}{name}"), limit);
         }
@@ -177,7 +177,7 @@ fn from_record(record: &BackupJobs) -> BackupJobs {
 
 fn wanted_jobs_with_ids(settings: &ScheduleSettings) -> BackupJobs {
     let rules = settings.backup.retention.clone();
-    wanted_jobs(&Pve9Storages, settings, calendar_event, "zstd", rules)
+    wanted_jobs(&PVE9_STORAGES, settings, calendar_event, "zstd", rules)
 }
 
 /// Another cluster's `record`, as if `site` had defined its job for the guests. Whatever that job
@@ -195,7 +195,7 @@ pub fn with_guests_job_applied(root: &Sysroot, site: &Site, record: &str) -> Res
     };
     let mut applied: BackupJobs =
         serde_json::from_str(record).with_context(|| format!("{APPLIED_JOBS_FILE} is damaged"))?;
-    applied.extend(if storage::of(root).has_job_ids() {
+    applied.extend(if storage::of(root).has_job_ids {
         wanted_jobs_with_ids(&settings)
     } else {
         schedule::wanted_lines(&settings)
@@ -206,7 +206,7 @@ pub fn with_guests_job_applied(root: &Sysroot, site: &Site, record: &str) -> Res
 /// The jobs as the site file describes them. The gateway VM's job exists only while the VM does,
 /// because a job for a missing guest fails on every node.
 pub(super) fn wanted_jobs(
-    api: &dyn StorageApi,
+    api: &StorageApi,
     settings: &ScheduleSettings,
     format_time: fn(&str) -> String,
     compressor: &str,
@@ -223,7 +223,7 @@ pub(super) fn wanted_jobs(
         ];
         let all = common.iter().chain(own);
         all.map(|(name, value)| ((*name).to_owned(), (*value).to_owned()))
-            .chain(retention.map(|value| (api.retention_property().to_owned(), value)))
+            .chain(retention.map(|value| (api.retention_property.to_owned(), value)))
             .collect()
     };
 
@@ -321,8 +321,8 @@ pub(super) fn plan_job(
     if has_default_limit(id, backup) {
         let is_moved = changes.get("storage").or(job.get("storage")) != wanted.get("storage");
         for name in [
-            Pve3Storages.retention_property(),
-            Pve9Storages.retention_property(),
+            PVE3_STORAGES.retention_property,
+            PVE9_STORAGES.retention_property,
         ] {
             let is_ours = match applied.get(name) {
                 Some(ours) => is_same_value(job.get(name), ours),

@@ -10,7 +10,7 @@ use cias_gateway::vm::GATEWAY_VM_ID;
 use cias_host::files;
 use cias_platform::backup_jobs::{BackupJobs, JobOptions};
 use cias_platform::guests::BACKUP_PROGRAM;
-use cias_platform::storage::Pve3Storages;
+use cias_platform::storage::PVE3_STORAGES;
 use cias_site::BackupConfig;
 
 use super::jobs::{self, GATEWAY_JOB, GUESTS_JOB, JobAction, has_same_scope};
@@ -263,7 +263,7 @@ impl Crontab {
 
 pub(crate) fn wanted_lines(settings: &ScheduleSettings) -> BackupJobs {
     let count = settings.backup.kept_count().map(|count| count.to_string());
-    jobs::wanted_jobs(&Pve3Storages, settings, str::to_owned, "gzip", count)
+    jobs::wanted_jobs(&PVE3_STORAGES, settings, str::to_owned, "gzip", count)
 }
 
 /// The names of the options in which two jobs differ.

@@ -95,7 +95,7 @@ impl AppliedStorages {
 }
 
 /// The storages of a site: two on `MooseFS`, if the cluster has it, the ZFS pools, and each NAS.
-pub fn wanted_storages(api: &dyn StorageApi, site: &Site, has_moosefs: bool) -> Vec<WantedStorage> {
+pub fn wanted_storages(api: &StorageApi, site: &Site, has_moosefs: bool) -> Vec<WantedStorage> {
     let shared_directory = |id: &str, path: &str, content: &str| WantedStorage {
         id: id.to_owned(),
         kind: "dir",
@@ -114,7 +114,7 @@ pub fn wanted_storages(api: &dyn StorageApi, site: &Site, has_moosefs: bool) -> 
     if has_moosefs {
         let mut guests = shared_directory(GUEST_STORAGE, GUEST_STORAGE_DIR, GUEST_STORAGE_CONTENT);
         // The later content types stay out of the record, or a rollback would remove them.
-        let content = [&[GUEST_STORAGE_CONTENT, "rootdir"], api.extra_content()].concat();
+        let content = [&[GUEST_STORAGE_CONTENT, "rootdir"], api.extra_content].concat();
         guests.initial.push(("content", content.join(",")));
         guests.initial.extend(api.thin_image_properties());
         wanted.push(guests);
@@ -144,12 +144,12 @@ pub fn wanted_storages(api: &dyn StorageApi, site: &Site, has_moosefs: bool) -> 
 }
 
 /// Our jobs have the limit for the archives: see [`super::limits`].
-fn unlimited(api: &dyn StorageApi) -> Properties {
-    vec![(api.retention_property(), api.retention(KEEP_ALL))]
+fn unlimited(api: &StorageApi) -> Properties {
+    vec![(api.retention_property, api.retention(KEEP_ALL))]
 }
 
 /// What a cluster has for its backups if it lacks the storages on `MooseFS`.
-pub(super) fn local_backup_storage(api: &dyn StorageApi) -> WantedStorage {
+pub(super) fn local_backup_storage(api: &StorageApi) -> WantedStorage {
     WantedStorage {
         id: LOCAL_BACKUP_STORAGE.to_owned(),
         kind: "dir",
@@ -185,7 +185,7 @@ impl StorageAction {
     }
 
     /// The calls of `pvesm` that carry this action out.
-    pub(crate) fn commands(&self, api: &dyn StorageApi) -> Vec<Command> {
+    pub(crate) fn commands(&self, api: &StorageApi) -> Vec<Command> {
         match self {
             Self::Add(wanted) => {
                 let mut properties = [wanted.fixed.as_slice(), &wanted.changeable].concat();
@@ -255,7 +255,7 @@ pub fn plan_storages(
 /// A manual backup prunes by a limit that the administrator has given to `target`, so that is raised
 /// to `backup.retention`. This happens once for each value, and never lowers it.
 pub(super) fn plan_limits(
-    api: &dyn StorageApi,
+    api: &StorageApi,
     site: &Site,
     target: &str,
     found: &BTreeMap<String, Storage>,
@@ -263,7 +263,7 @@ pub(super) fn plan_limits(
     applied: &AppliedStorages,
     plan: &mut StoragePlan,
 ) {
-    let property = api.retention_property();
+    let property = api.retention_property;
     plan.applied.limits.clone_from(&applied.limits);
 
     let shared = BackupStorages::SHARED;
@@ -451,7 +451,7 @@ pub fn is_same_value(found: Option<&String>, wanted: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use cias_platform::storage::Pve3Storages;
+    use cias_platform::storage::PVE3_STORAGES;
     use cias_platform::storage::parse_storage_cfg;
     use cias_site::from_text;
     use cias_site::testing::example;
@@ -476,12 +476,12 @@ mod tests {
         } = plan_storages(
             &parse_storage_cfg(found),
             &AppliedStorages::default(),
-            wanted_storages(&Pve3Storages, &site(), true),
+            wanted_storages(&PVE3_STORAGES, &site(), true),
         );
         (
             actions
                 .iter()
-                .flat_map(|action| action.commands(&Pve3Storages))
+                .flat_map(|action| action.commands(&PVE3_STORAGES))
                 .map(|command| command.arguments().join(" "))
                 .collect(),
             warnings,
@@ -525,7 +525,7 @@ mod tests {
         );
         assert_eq!(warnings, [""; 0]);
         assert_eq!(
-            wanted_storages(&Pve3Storages, &site(), false).len(),
+            wanted_storages(&PVE3_STORAGES, &site(), false).len(),
             1,
             "without MooseFS there is no directory to name"
         );
@@ -613,8 +613,8 @@ mod tests {
 
     #[test]
     fn a_limit_is_raised_to_the_retention_and_never_lowered() {
-        let pve3: &dyn StorageApi = &storage::Pve3Storages;
-        let pve9: &dyn StorageApi = &storage::Pve9Storages;
+        let pve3: &StorageApi = &storage::PVE3_STORAGES;
+        let pve9: &StorageApi = &storage::PVE9_STORAGES;
         for (api, current, rules, wanted) in [
             (pve3, None, "keep-last=7", Some("7")),
             (pve3, Some("9"), "keep-last=7", None),

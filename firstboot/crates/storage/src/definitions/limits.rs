@@ -42,9 +42,9 @@ fn default_count(id: &str) -> u32 {
 }
 
 /// The limit that a node with this `vzdump_conf` applies to a storage that has none of its own.
-pub(super) fn of_node(api: &dyn StorageApi, vzdump_conf: &str) -> Option<String> {
+pub(super) fn of_node(api: &StorageApi, vzdump_conf: &str) -> Option<String> {
     vzdump_conf.lines().rev().find_map(|line| {
-        let value = line.strip_prefix(api.retention_property())?;
+        let value = line.strip_prefix(api.retention_property)?;
         Some(value.strip_prefix(':')?.trim().to_owned())
     })
 }
@@ -89,7 +89,7 @@ pub(super) struct OtherLimits<'a> {
 
 impl OtherLimits<'_> {
     /// Whether there are jobs that write to the storage `id`, and all have our default limit.
-    pub(super) fn are_default(&self, api: &dyn StorageApi, id: &str) -> bool {
+    pub(super) fn are_default(&self, api: &StorageApi, id: &str) -> bool {
         let default = api.retention(default_count(id));
         let mut limits = job_limits(api, id, self.jobs).peekable();
         limits.peek().is_some() && limits.all(|limit| is_same_value(limit, &default))
@@ -98,11 +98,11 @@ impl OtherLimits<'_> {
 
 /// The limit of each of the `jobs` that writes to the storage `id`.
 fn job_limits<'a>(
-    api: &dyn StorageApi,
+    api: &StorageApi,
     id: &'a str,
     jobs: &'a [(String, JobOptions)],
 ) -> impl Iterator<Item = Option<&'a String>> + use<'a> {
-    let property = api.retention_property();
+    let property = api.retention_property;
     jobs.iter()
         .filter(move |(_, job)| job.get("storage").is_some_and(|target| target == id))
         .map(move |(_, job)| job.get(property))
@@ -123,7 +123,7 @@ pub(super) struct LimitHistory<'a> {
 }
 
 impl LimitHistory<'_> {
-    pub(super) fn owner(&self, api: &dyn StorageApi) -> LimitOwner {
+    pub(super) fn owner(&self, api: &StorageApi) -> LimitOwner {
         let released = migrations::released_limit(api, self.id);
         let keeps_all = is_same_value(self.limit, &api.retention(KEEP_ALL));
         if released.is_some() && keeps_all && (self.is_new || self.has_default_jobs) {
@@ -135,7 +135,7 @@ impl LimitHistory<'_> {
             .and_then(|rules| api.raised_retention(released.as_deref(), rules));
         let is_untouched = match raised.or(released) {
             Some(ours) => is_same_value(self.limit, &ours),
-            None => self.limit.is_none() && api.prunes_by_default(),
+            None => self.limit.is_none() && api.prunes_by_default,
         };
         if is_untouched {
             LimitOwner::Inherited
@@ -147,7 +147,7 @@ impl LimitHistory<'_> {
 
 /// The limit of our job that writes to the storage `id`, if the site has no `backup.retention`.
 pub(super) fn job_limit(
-    api: &dyn StorageApi,
+    api: &StorageApi,
     id: &str,
     owners: &BTreeMap<String, LimitOwner>,
     found: &BTreeMap<String, Storage>,
@@ -156,7 +156,7 @@ pub(super) fn job_limit(
     // The administrator may give the storage a limit at any later time.
     let limit = found
         .get(id)
-        .and_then(|storage| storage.properties.get(api.retention_property()));
+        .and_then(|storage| storage.properties.get(api.retention_property));
     let is_ours = |count| is_same_value(limit, &api.retention(count));
     let has_other_limit = limit.is_some() && !is_ours(KEEP_ALL) && !is_ours(count);
     match owners.get(id)? {
@@ -169,12 +169,12 @@ pub(super) fn job_limit(
 /// Takes the [inherited](LimitOwner::Inherited) limit off the storage `id`. If one of the `jobs` has
 /// none of its own, it would fill the storage, so the limit is only raised then.
 pub(super) fn lift(
-    api: &dyn StorageApi,
+    api: &StorageApi,
     id: &str,
     storage: &Storage,
     jobs: &[(String, JobOptions)],
 ) -> Option<StorageAction> {
-    let property = api.retention_property();
+    let property = api.retention_property;
     let limit = if job_limits(api, id, jobs).any(|limit| limit.is_none()) {
         let current = storage.properties.get(property).map(String::as_str);
         api.raised_retention(current, &format!("keep-last={}", default_count(id)))?

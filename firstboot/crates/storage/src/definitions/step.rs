@@ -63,7 +63,7 @@ fn plan_storages(
     if backs_up_locally {
         wanted.push(config::local_backup_storage(api));
     }
-    if api.local_may_lack_images() {
+    if api.local_may_lack_images {
         wanted.extend(config::local_with_images(&found));
     }
 
@@ -137,7 +137,7 @@ fn plan_jobs(root: &Sysroot, site: &Site) -> Result<Option<JobPlan>> {
 /// override. So such a storage gets no limit of ours until all nodes say that they have none.
 fn keep_limits_of_nodes(system: &System, site: &Site) -> Result<()> {
     let root = &system.root;
-    let property = storage::of(root).retention_property();
+    let property = storage::of(root).retention_property;
     let Some(id) = &site.backup.storage else {
         return Ok(());
     };

@@ -15,8 +15,8 @@ use cias_guests::takeover::{site_maintenance, taken_from};
 use cias_guests::{Guest, GuestState, Intent, gateway, inventory};
 use cias_host::system::Sysroot;
 use cias_notify::Event;
-use cias_platform::fencing::ha_status::HaStatus;
 use cias_platform::guests::config::{self, DiskSharing, GuestConfig};
+use cias_platform::guests::ha_status::HaStatus;
 
 use crate::manager::FailoverManager;
 

@@ -114,7 +114,7 @@ fn ensure_unreachable(manager: &FailoverManager, name: &str) -> Result<(ElectorV
     ensure!(
         view.is_reachable(name) || !daemon::has_exited(root),
         "{} has ended on the Master, so it cannot tell who is online: `cias doctor`",
-        cluster::of(root).daemon()
+        cluster::of(root).daemon
     );
     absence::ensure_no_sign_of_life(&view, &members, name)?;
     Ok((view, members))

@@ -10,23 +10,21 @@ use crate::probes::quorum::PmxcfsState;
 
 /// The finding about `node`, if its pmxcfs is frozen. `quorate` is a node whose quorum is credible.
 pub(super) fn frozen_pmxcfs_finding(
-    stack: &dyn ClusterStack,
+    stack: &ClusterStack,
     node: &ReportingNode,
     all: &[ReportingNode],
     quorate: Option<&ReportingNode>,
 ) -> Option<Problem> {
     let (examined, report) = node;
     let name = &examined.peer.name;
-    let daemon = stack.daemon();
+    let daemon = stack.daemon;
     let finding = |kind, message: &str| Problem::of_node(kind, name, message);
 
     if let Some(observer) = contradicted_by(node, all) {
         let message = format!(
             "its /etc/pve shows quorum, but {observer} sees it offline: its {daemon} may have ended, and then its files are old"
         );
-        return Some(
-            finding(FindingKind::PmxcfsBehind, &message).with_command(stack.start_advice()),
-        );
+        return Some(finding(FindingKind::PmxcfsBehind, &message).with_command(stack.start_advice));
     }
 
     // With another corosync key, corosync would start in vain. That has a finding of its own.

@@ -11,7 +11,7 @@ use crate::probes::quorum::PmxcfsState;
 
 /// The finding about `node`, if it lacks quorum because it has missed an edit.
 pub(super) fn outdated_conf_finding(
-    stack: &dyn ClusterStack,
+    stack: &ClusterStack,
     node: &ReportingNode,
     all: &[ReportingNode],
 ) -> Option<Problem> {
@@ -45,7 +45,7 @@ pub(super) fn outdated_conf_finding(
 
     let message = format!(
         "its {} has version {own}, and that of {source} has {newest}: it has missed a change, and cannot rejoin the cluster",
-        stack.local_conf()
+        stack.local_conf
     );
     let finding = Problem::of_node(FindingKind::OutdatedConf, &examined.peer.name, message);
     Some(finding.with_fix(Fix::FetchConfFrom(source.clone())))
@@ -54,7 +54,7 @@ pub(super) fn outdated_conf_finding(
 /// The finding about a node with the newest configuration, if it lacks the quorum that it is part
 /// of. Its pmxcfs has met the others' already, so a restart of corosync cannot lose a history.
 fn discarded_votes_finding(
-    stack: &dyn ClusterStack,
+    stack: &ClusterStack,
     (examined, report): &ReportingNode,
     all: &[ReportingNode],
 ) -> Option<Problem> {
@@ -71,8 +71,7 @@ fn discarded_votes_finding(
     })?;
     let message = format!(
         "it has no quorum, although {} has one and counts it: its {} ignores the other nodes' votes, as after a missed join or removal",
-        observer.peer.name,
-        stack.daemon()
+        observer.peer.name, stack.daemon
     );
     Some(Problem::of_node(FindingKind::OutdatedConf, name, message).with_fix(Fix::RestartCorosync))
 }

@@ -10,7 +10,7 @@ use crate::probes::quorum::PmxcfsState;
 /// A finding for each node outside the Master's ring, if nothing but the split explains that there
 /// is no quorum.
 pub(super) fn split_findings(
-    stack: &dyn ClusterStack,
+    stack: &ClusterStack,
     nodes: &[ExaminedNode],
     answered: &[ReportingNode],
 ) -> Option<Vec<Problem>> {
@@ -29,7 +29,7 @@ pub(super) fn split_findings(
         .iter()
         .all(|node| node.report.is_ok() || !node.is_heard);
     let is_majority = answered.len() * 2 > nodes.len();
-    if !(stack.can_stay_split() && only_lack_votes && are_all_known && is_majority) {
+    if !(stack.can_stay_split && only_lack_votes && are_all_known && is_majority) {
         return None;
     }
 
@@ -37,7 +37,7 @@ pub(super) fn split_findings(
     let message = format!(
         "no quorum, although enough nodes are up: its {} stays apart from that of {anchor_name}, as when a node crashes while another \
          starts; if a restart does not help, check that the network passes their packets",
-        stack.daemon()
+        stack.daemon
     );
     let mut findings = Vec::new();
     for (node, report) in answered {

@@ -16,7 +16,7 @@ const MIN_DISK_FOR_UPDATES: u64 = 16_000_000_000;
 /// The demands on one server, as it was booted.
 #[derive(Clone, Copy, Debug)]
 pub struct DiskRules {
-    pub installer: &'static dyn Installer,
+    pub installer: &'static Installer,
     /// Whether the installer runs under UEFI, as the installed system then will.
     pub by_uefi: bool,
     /// The site's `install.swapsize`.
@@ -35,7 +35,7 @@ impl DiskRules {
         let installer = installer::of(platform);
         Self {
             installer,
-            by_uefi: has_uefi && installer.boots_by_uefi(),
+            by_uefi: has_uefi && installer.boots_by_uefi,
             swap_gib: site.install.size_gib("swapsize"),
             filesystem: site.install.filesystem,
             ashift: site.install.zfs.ashift,
@@ -74,7 +74,7 @@ impl DiskRules {
 
     /// Why no system can be installed on `disk`, or boot from it.
     pub(crate) fn obstacle(&self, disk: &Disk) -> Option<String> {
-        let min_size = self.installer.min_disk_size();
+        let min_size = self.installer.min_disk_size;
         if !self.installer.accepts_disk_name(&disk.name) {
             Some("Proxmox's installer knows no device of that name".into())
         } else if disk.size < min_size {
@@ -92,7 +92,7 @@ impl DiskRules {
                 disk.sector_size
             ))
         } else if let Some(swap_gib) = self.swap_gib
-            && self.installer.takes_answer_file()
+            && self.installer.takes_answer_file
             && u64::from(swap_gib) << 30 > disk.size / 2
         {
             Some(format!(

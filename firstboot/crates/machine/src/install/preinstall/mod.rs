@@ -91,7 +91,7 @@ impl KernelArgs {
     }
 
     /// If the countdown is not a number, the site's is used: a typing error must not shorten it.
-    fn parse(line: &str, installer: &dyn Installer) -> Self {
+    fn parse(line: &str, installer: &Installer) -> Self {
         let has = |name: &str| {
             let wanted = installer.kernel_arg(name);
             line.split_whitespace().any(|arg| arg == wanted)
@@ -164,7 +164,7 @@ fn decide_locked(
     let kernel_args = KernelArgs::read(&system.root)?;
     let machine = site.matching_entry(hardware)?;
     let rules = DiskRules::of_running_installer(&system.root, &site);
-    let mut answers = if rules.installer.takes_answer_file() {
+    let mut answers = if rules.installer.takes_answer_file {
         answers::answers_with_codes(&site, machine, hardware)
     } else {
         let tables = InstallerTables {
@@ -339,7 +339,7 @@ pub fn clear_after_countdown(
     recheck::ensure_unchanged(decision, &now)?;
 
     clear::deactivate(system, &decision.disks, &decision.volume_groups)?;
-    let order = if installer::of(Platform::of(&system.root)).boots_by_uefi() {
+    let order = if installer::of(Platform::of(&system.root)).boots_by_uefi {
         WipeOrder::TableFirst
     } else {
         WipeOrder::PartitionsFirst

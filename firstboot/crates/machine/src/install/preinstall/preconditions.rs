@@ -58,7 +58,7 @@ fn is_among(name: &str, disks: &[Disk]) -> bool {
 
 /// Refuses a root pool even if it has no marker. A node loses them when its ESPs are formatted and
 /// its pool gets another comment, and the files in the pool cannot be read from here.
-fn check_no_root_pool(chosen: &[Disk], installer: &dyn Installer) -> Result<()> {
+fn check_no_root_pool(chosen: &[Disk], installer: &Installer) -> Result<()> {
     let has_pool = |disk: &&Disk| disk.signatures().any(Signature::is_of_root_pool);
     let Some(disk) = chosen.iter().find(has_pool) else {
         return Ok(());
@@ -67,7 +67,7 @@ fn check_no_root_pool(chosen: &[Disk], installer: &dyn Installer) -> Result<()> 
         "{} carries a system on ZFS, which may be a node's or an unfinished installation: nothing was written; \
          remove the install media to start it, or {} to erase it",
         disk.path.display(),
-        installer.reinstall_advice()
+        installer.reinstall_advice
     )))
 }
 
@@ -129,9 +129,9 @@ pub(crate) fn check_other_disks(disk: &Disk, chosen: &[Disk], all: &[Disk]) -> R
 fn check_no_system_pool_elsewhere(
     chosen: &[Disk],
     all: &[Disk],
-    installer: &dyn Installer,
+    installer: &Installer,
 ) -> Result<()> {
-    let Some(pool) = installer.system_pool() else {
+    let Some(pool) = installer.system_pool else {
         return Ok(());
     };
     let is_of_pool = |found: &Signature| {
@@ -342,7 +342,7 @@ pub(crate) fn check_not_installed(
     inspections: &[(Disk, DiskInspection)],
     build_id: &str,
     reinstall: bool,
-    installer: &dyn Installer,
+    installer: &Installer,
 ) -> Result<()> {
     if reinstall {
         return Ok(());
@@ -366,7 +366,7 @@ pub(crate) fn check_not_installed(
     Err(ErrorClass::Refused.error(format!(
         "{} carries {what}: nothing was written; remove the install media to start it, or {} to install {} all the same",
         carrier.path.display(),
-        installer.reinstall_advice(),
+        installer.reinstall_advice,
         disk.path.display()
     )))
 }

@@ -71,7 +71,7 @@ struct FileVersion<'a> {
 
 /// Merges the holdings of all nodes. The error says why the administrator must decide.
 pub(crate) fn merge(
-    stack: &dyn ClusterStack,
+    stack: &ClusterStack,
     all: &BTreeMap<String, NodeHoldings>,
 ) -> Result<MergedFiles, String> {
     // Oldest first. A copy without a ledger is an empty database, and has no history.
@@ -167,9 +167,9 @@ impl MergedFiles {
     }
 
     /// Warns of an administrator's settings in a file that is not carried over.
-    fn warn_of_lost_settings(&mut self, stack: &dyn ClusterStack, path: &str, text: &str) {
-        if pmxcfs::path(path) == stack.shared_conf()
-            && let Some(example) = stack.parse_conf(text).custom_setting
+    fn warn_of_lost_settings(&mut self, stack: &ClusterStack, path: &str, text: &str) {
+        if pmxcfs::path(path) == stack.shared_conf
+            && let Some(example) = stack.driver.parse_conf(text).custom_setting
         {
             self.warnings.push(format!(
                 "{path} is regenerated: enter your own settings again, such as {example}"
@@ -188,7 +188,7 @@ impl MergedFiles {
     /// Adds the newest of the `versions` of one file, which warnings call `label`.
     fn take_newest(
         &mut self,
-        stack: &dyn ClusterStack,
+        stack: &ClusterStack,
         label: &str,
         versions: &[FileVersion],
         all: &BTreeMap<String, NodeHoldings>,
@@ -223,8 +223,8 @@ impl MergedFiles {
     }
 }
 
-pub(crate) fn belongs_to_old_cluster(stack: &dyn ClusterStack, path: &str) -> bool {
-    pmxcfs::path(path).starts_with(stack.shared_conf())
+pub(crate) fn belongs_to_old_cluster(stack: &ClusterStack, path: &str) -> bool {
+    pmxcfs::path(path).starts_with(stack.shared_conf)
         || ha_fencing::DECISION_FILES.contains(&path)
         || ha_fencing::is_node_report(path)
         || path.starts_with(LOCKS_PATH)

@@ -13,7 +13,7 @@ use cias_guests::local::processes;
 use cias_host::files;
 use cias_host::system::{Sysroot, System};
 use cias_host::wait::Wait;
-use cias_master::action_outcome::ActionOutcome;
+use cias_master::ActionOutcome;
 use cias_master::bring_up;
 use cias_platform::cluster::liveness::{self, NotLive};
 use cias_platform::cluster::members::{Members, is_cluster_configured};
@@ -219,7 +219,7 @@ pub(crate) fn join(local_node: &LocalNode, founder: &ClusterPeer) -> Result<()> 
     }
 
     let needs_empty_database = is_cluster_configured(root)
-        || root.exists(cluster::of(root).key_file())
+        || root.exists(cluster::of(root).key_file)
         || !root.exists(pmxcfs::LOCAL_NODE_LINK);
     if needs_empty_database {
         dissolve(local_node, &founder.name)?;

@@ -65,7 +65,7 @@ impl RecoveredFiles {
 /// `names` has the successors of the old nodes. The `founder` gets the gateway VM, and the guests of
 /// nodes without a successor.
 pub(super) fn translate(
-    stack: &dyn ClusterStack,
+    stack: &ClusterStack,
     settings: &SiteSettings,
     names: &BTreeMap<String, String>,
     founder: &str,

@@ -11,7 +11,7 @@ use cias_host::system::{Sysroot, System};
 
 use super::conf::ClusterConf;
 use super::members::SizeLimits;
-use super::{ClusterStack, processes, stack};
+use super::{ClusterDriver, ClusterStack, processes, stack};
 use crate::init::{self, ServiceAction};
 use crate::pmxcfs;
 
@@ -22,77 +22,49 @@ const LOG_FILE: &str = "/var/log/cluster/corosync.log";
 /// How long a reset waits for corosync to leave the cluster.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
 
-pub(super) struct Cman;
+pub(super) const CMAN: ClusterStack = ClusterStack {
+    shared_conf: SHARED_CONF,
+    local_conf: "/etc/cluster/cluster.conf",
+    interrupted_edit_files: &["/etc/pve/cluster.conf.old", "/etc/pve/cluster.conf.tmp"],
+    key_file: "/var/lib/pve-cluster/corosync.authkey",
+    state_dir: None,
+    files_naming_nodes: &[pmxcfs::STORAGE_CFG, pmxcfs::BACKUP_SCHEDULE, SHARED_CONF],
+    known_hosts_link: Some("/etc/ssh/ssh_known_hosts"),
+    daemon: SERVICE,
+    log_file: Some(LOG_FILE),
+    log_advice: LOG_FILE,
+    start_advice: "service cman start",
+    // The daemons remind each other of a lost member for ever (docs/dev/facts.md 16).
+    can_stay_split: true,
+    // The loss of cman can stop the timer by which pmxcfs would try (docs/dev/facts.md 15).
+    pmxcfs_always_reconnects: false,
+    withdrawal_lowers_quorum: true,
+    dependent_services: &["rgmanager", "clvm"],
+    services_failing_without_pmxcfs: &[],
+    returning_server_keeps_name: false,
+    join_options: &[],
+    size_limits: SizeLimits {
+        warning: "clusters of this version of Proxmox VE were tested with up to 32, and no \
+                  more than 128 are let in",
+        // These have arrays for so many nodes, and write past their end with more.
+        maximum: Some((128, "its daemons fenced and dlm_controld break")),
+    },
+    driver: &Cman,
+};
 
-impl ClusterStack for Cman {
-    fn shared_conf(&self) -> &'static str {
-        SHARED_CONF
-    }
+struct Cman;
 
-    fn local_conf(&self) -> &'static str {
-        "/etc/cluster/cluster.conf"
-    }
-
+impl ClusterDriver for Cman {
     fn parse_conf(&self, text: &str) -> ClusterConf {
         conf::parse(text)
-    }
-
-    fn interrupted_edit_files(&self) -> &'static [&'static str] {
-        &["/etc/pve/cluster.conf.old", "/etc/pve/cluster.conf.tmp"]
-    }
-
-    fn key_file(&self) -> &'static str {
-        "/var/lib/pve-cluster/corosync.authkey"
-    }
-
-    fn state_dir(&self) -> Option<&'static str> {
-        None
-    }
-
-    fn files_naming_nodes(&self) -> &'static [&'static str] {
-        &[pmxcfs::STORAGE_CFG, pmxcfs::BACKUP_SCHEDULE, SHARED_CONF]
-    }
-
-    fn daemon(&self) -> &'static str {
-        SERVICE
-    }
-
-    fn log_file(&self) -> Option<&'static str> {
-        Some(LOG_FILE)
-    }
-
-    fn log_advice(&self) -> &'static str {
-        LOG_FILE
-    }
-
-    fn start_advice(&self) -> &'static str {
-        "service cman start"
     }
 
     fn start_daemon(&self, system: &System) -> Result<String> {
         init::force(system, SERVICE, ServiceAction::Start)
     }
 
-    /// They remind each other of a lost member for ever (docs/dev/facts.md 16).
-    fn can_stay_split(&self) -> bool {
-        true
-    }
-
-    /// The loss can stop the timer by which it would try (docs/dev/facts.md 15).
-    fn pmxcfs_always_reconnects(&self) -> bool {
-        false
-    }
-
     fn withdraw(&self, system: &System) -> Result<String> {
         init::run_script(system, &[SERVICE, "stop", "remove"])
-    }
-
-    fn returning_server_keeps_name(&self) -> bool {
-        false
-    }
-
-    fn withdrawal_lowers_quorum(&self) -> bool {
-        true
     }
 
     /// A node that vanishes just before another one starts keeps the others apart until it returns,
@@ -107,10 +79,6 @@ impl ClusterStack for Cman {
     /// sysvinit does not know why a daemon has ended.
     fn was_stopped_cleanly(&self, _: &System) -> Result<bool> {
         Ok(false)
-    }
-
-    fn dependent_services(&self) -> &'static [&'static str] {
-        &["rgmanager", "clvm"]
     }
 
     fn require_stoppable(&self, root: &Sysroot) -> Result<()> {
@@ -138,10 +106,6 @@ impl ClusterStack for Cman {
         control_clvm(system, ServiceAction::Start)
     }
 
-    fn services_failing_without_pmxcfs(&self) -> &'static [&'static str] {
-        &[]
-    }
-
     /// The default of a configuration that names no group: `generate_cluster_id` and the default
     /// address in cman/daemon/cman-preconfig.c.
     fn multicast_group(&self, name: &str) -> Option<Ipv4Addr> {
@@ -158,10 +122,6 @@ impl ClusterStack for Cman {
         own == other
     }
 
-    fn join_options(&self) -> &'static [&'static str] {
-        &[]
-    }
-
     fn repair_creation(&self, _: &Sysroot) -> Result<()> {
         Ok(())
     }
@@ -171,21 +131,8 @@ impl ClusterStack for Cman {
         Ok(1)
     }
 
-    fn size_limits(&self) -> SizeLimits {
-        SizeLimits {
-            warning: "clusters of this version of Proxmox VE were tested with up to 32, and no \
-                      more than 128 are let in",
-            // These have arrays for so many nodes, and write past their end with more.
-            maximum: Some((128, "its daemons fenced and dlm_controld break")),
-        }
-    }
-
     fn known_hosts_file(&self, _: &str) -> String {
         pmxcfs::KNOWN_HOSTS.to_owned()
-    }
-
-    fn known_hosts_link(&self) -> Option<&'static str> {
-        Some("/etc/ssh/ssh_known_hosts")
     }
 
     fn ssh_options(&self, _: &Sysroot, _: &str) -> Vec<String> {

@@ -13,7 +13,7 @@ use cias_host::{files, random};
 
 use super::conf::ClusterConf;
 use super::members::SizeLimits;
-use super::{ClusterStack, processes, stack};
+use super::{ClusterDriver, ClusterStack, processes, stack};
 use crate::init::{self, ServiceAction};
 use crate::pmxcfs;
 
@@ -27,58 +27,54 @@ const KEY_FILE: &str = "/etc/corosync/authkey";
 /// The size of the key that `corosync-keygen` makes of random bytes.
 const KEY_BYTES: usize = 256;
 
-pub(super) struct Corosync;
+pub(super) const COROSYNC: ClusterStack = ClusterStack {
+    shared_conf: "/etc/pve/corosync.conf",
+    local_conf: "/etc/corosync/corosync.conf",
+    // `pvecm` renames the new file over the old one, so the file never goes missing.
+    interrupted_edit_files: &[],
+    key_file: KEY_FILE,
+    state_dir: Some("/var/lib/corosync"),
+    files_naming_nodes: &[
+        pmxcfs::STORAGE_CFG,
+        pmxcfs::BACKUP_SCHEDULE,
+        "/etc/pve/jobs.cfg",
+        crate::replication::REPLICATION_CFG,
+        "/etc/pve/ha/rules.cfg",
+    ],
+    known_hosts_link: None,
+    daemon: SERVICE,
+    log_file: None,
+    log_advice: "`journalctl -u corosync`",
+    start_advice: "systemctl start corosync",
+    can_stay_split: false,
+    pmxcfs_always_reconnects: true,
+    withdrawal_lowers_quorum: false,
+    dependent_services: &[],
+    // A `pve-guests` that has failed would not shut the guests down with the node.
+    services_failing_without_pmxcfs: &[
+        "pve-firewall",
+        "pve-ha-crm",
+        "pve-ha-lrm",
+        "pve-guests",
+        "pvescheduler",
+    ],
+    // Certificates, HA rules and storages refer to a node by its name.
+    returning_server_keeps_name: true,
+    // Without this, `pvecm add` asks for root's password.
+    join_options: &["--use_ssh", "1"],
+    size_limits: SizeLimits {
+        warning: "Proxmox states no limit, but corosync needs a faster and quieter network \
+                  with each node",
+        maximum: None,
+    },
+    driver: &Corosync,
+};
 
-impl ClusterStack for Corosync {
-    fn shared_conf(&self) -> &'static str {
-        "/etc/pve/corosync.conf"
-    }
+struct Corosync;
 
-    fn local_conf(&self) -> &'static str {
-        "/etc/corosync/corosync.conf"
-    }
-
+impl ClusterDriver for Corosync {
     fn parse_conf(&self, text: &str) -> ClusterConf {
         conf::parse(text)
-    }
-
-    /// `pvecm` renames the new file over the old one, so the file never goes missing.
-    fn interrupted_edit_files(&self) -> &'static [&'static str] {
-        &[]
-    }
-
-    fn key_file(&self) -> &'static str {
-        KEY_FILE
-    }
-
-    fn state_dir(&self) -> Option<&'static str> {
-        Some("/var/lib/corosync")
-    }
-
-    fn files_naming_nodes(&self) -> &'static [&'static str] {
-        &[
-            pmxcfs::STORAGE_CFG,
-            pmxcfs::BACKUP_SCHEDULE,
-            "/etc/pve/jobs.cfg",
-            crate::replication::REPLICATION_CFG,
-            "/etc/pve/ha/rules.cfg",
-        ]
-    }
-
-    fn daemon(&self) -> &'static str {
-        SERVICE
-    }
-
-    fn log_file(&self) -> Option<&'static str> {
-        None
-    }
-
-    fn log_advice(&self) -> &'static str {
-        "`journalctl -u corosync`"
-    }
-
-    fn start_advice(&self) -> &'static str {
-        "systemctl start corosync"
     }
 
     fn start_daemon(&self, system: &System) -> Result<String> {
@@ -97,31 +93,10 @@ impl ClusterStack for Corosync {
     /// Only corosync 1.4 is known to need the notice.
     fn leave_before_reset(&self, _: &Sysroot) {}
 
-    /// Certificates, HA rules and storages refer to a node by its name.
-    fn returning_server_keeps_name(&self) -> bool {
-        true
-    }
-
-    fn withdrawal_lowers_quorum(&self) -> bool {
-        false
-    }
-
-    fn can_stay_split(&self) -> bool {
-        false
-    }
-
-    fn pmxcfs_always_reconnects(&self) -> bool {
-        true
-    }
-
     /// The unit of corosync has no `Restart=`, so after a crash it stays in the state `failed`.
     fn was_stopped_cleanly(&self, system: &System) -> Result<bool> {
         let state = Command::new("systemctl").args(["is-active", SERVICE]);
         Ok(system.runner.output(&state)?.stdout.trim() != "failed")
-    }
-
-    fn dependent_services(&self) -> &'static [&'static str] {
-        &[]
     }
 
     /// What would have this node fenced is the HA manager, and [`super::ha_fencing`] disarms that.
@@ -144,17 +119,6 @@ impl ClusterStack for Corosync {
         Ok(())
     }
 
-    /// A `pve-guests` that has failed would not shut the guests down with the node.
-    fn services_failing_without_pmxcfs(&self) -> &'static [&'static str] {
-        &[
-            "pve-firewall",
-            "pve-ha-crm",
-            "pve-ha-lrm",
-            "pve-guests",
-            "pvescheduler",
-        ]
-    }
-
     fn multicast_group(&self, _: &str) -> Option<Ipv4Addr> {
         None
     }
@@ -162,11 +126,6 @@ impl ClusterStack for Corosync {
     /// Versions of one series work together, and the install media do not follow `apt upgrade`.
     fn accepts_version(&self, own: &str, other: &str) -> bool {
         super::is_same_series(own, other)
-    }
-
-    /// Without this, `pvecm add` asks for root's password.
-    fn join_options(&self) -> &'static [&'static str] {
-        &["--use_ssh", "1"]
     }
 
     /// Nothing syncs the new key, so it may be lost although the configuration was kept. It can be
@@ -195,25 +154,13 @@ impl ClusterStack for Corosync {
                 "`corosync-quorumtool -s` printed no line `Total votes` ({}): {} shows whether \
                  corosync runs",
                 output.stderr_summary(),
-                self.log_advice()
+                COROSYNC.log_advice
             )
         })
     }
 
-    fn size_limits(&self) -> SizeLimits {
-        SizeLimits {
-            warning: "Proxmox states no limit, but corosync needs a faster and quieter network \
-                      with each node",
-            maximum: None,
-        }
-    }
-
     fn known_hosts_file(&self, node: &str) -> String {
         format!("{}/ssh_known_hosts", pmxcfs::node_dir(node))
-    }
-
-    fn known_hosts_link(&self) -> Option<&'static str> {
-        None
     }
 
     fn ssh_options(&self, root: &Sysroot, node: &str) -> Vec<String> {

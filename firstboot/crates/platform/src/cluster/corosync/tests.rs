@@ -14,7 +14,7 @@ const QDEVICE: &str = "quorum {\n  device {\n    model: net\n    net {\n      al
 fn node_with_conf(text: &str) -> Tree {
     let tree = Tree::from_text("");
     mark_as_pve9(&tree.root());
-    for path in [Corosync.shared_conf(), Corosync.local_conf()] {
+    for path in [COROSYNC.shared_conf, COROSYNC.local_conf] {
         put(&tree.root().path(path), text);
     }
     tree

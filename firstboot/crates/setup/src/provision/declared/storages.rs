@@ -48,14 +48,14 @@ impl AppliedEntry for AppliedStorage {
 }
 
 struct StoragePlanner<'a> {
-    api: &'a dyn StorageApi,
+    api: &'a StorageApi,
     entry: &'a StorageConfig,
     secret: Option<&'a StorageSecret>,
     new: AppliedStorage,
 }
 
 impl<'a> StoragePlanner<'a> {
-    fn new(api: &'a dyn StorageApi, site: &'a Site, entry: &'a StorageConfig) -> Result<Self> {
+    fn new(api: &'a StorageApi, site: &'a Site, entry: &'a StorageConfig) -> Result<Self> {
         let secret = site.secrets.storage.get(&entry.name);
         let new = AppliedStorage {
             kind: entry.kind.clone(),
@@ -162,7 +162,7 @@ impl<'a> StoragePlanner<'a> {
 
         if !removed.is_empty() {
             let removed = removed.join(",");
-            if !self.api.can_delete_properties() {
+            if !self.api.can_delete_properties {
                 return Err(format!(
                     "this release's pvesm cannot unset {removed}; keep the key, or take it out of storage.cfg first"
                 ));
@@ -190,7 +190,7 @@ fn has_value(found: Option<&String>, wanted: Option<&String>) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use cias_platform::storage::{Pve3Storages, Pve9Storages, parse_storage_cfg};
+    use cias_platform::storage::{PVE3_STORAGES, PVE9_STORAGES, parse_storage_cfg};
     use cias_site::testing::example_with;
 
     use super::*;
@@ -203,7 +203,7 @@ mod tests {
     const EDITED: &str = "nfs: nas\n\tdisable\n\tserver 192.0.2.5\n\texport /e\n\
                           \tcontent iso,images\n\toptions vers=4\n";
 
-    fn plan(api: &dyn StorageApi, found: &str, old: Option<&str>, new: &str) -> String {
+    fn plan(api: &StorageApi, found: &str, old: Option<&str>, new: &str) -> String {
         let old = old.map(example_with).map(|site| {
             StoragePlanner::new(api, &site, &site.storage[0])
                 .unwrap()
@@ -217,7 +217,7 @@ mod tests {
     #[test]
     fn a_new_storage_is_added_without_being_contacted() {
         assert_eq!(
-            plan(&Pve3Storages, "", None, ENTRY),
+            plan(&PVE3_STORAGES, "", None, ENTRY),
             "record; execute `pvesm add nas -type nfs -content iso -export /e -options vers=3 \
              -server 192.0.2.5 -disable 1`; execute `pvesm set nas -disable 0`; record"
         );
@@ -239,7 +239,7 @@ mod tests {
                 "execute `pvesm set nas -delete options`; record",
             ),
         ] {
-            assert_eq!(plan(&Pve9Storages, found, Some(ENTRY), &new), wanted);
+            assert_eq!(plan(&PVE9_STORAGES, found, Some(ENTRY), &new), wanted);
         }
     }
 
@@ -267,7 +267,7 @@ mod tests {
                 "this release's pvesm cannot",
             ),
         ] {
-            let plan = plan(&Pve3Storages, found, old, &new);
+            let plan = plan(&PVE3_STORAGES, found, old, &new);
             assert!(
                 plan.starts_with(wanted) && !plan.contains("; run"),
                 "{plan}"

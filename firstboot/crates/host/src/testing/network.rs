@@ -1,10 +1,5 @@
 //! Runs a test in a network namespace of its own, so that it never touches this machine's rules and
 //! routes.
-#![allow(
-    clippy::unwrap_used,
-    clippy::missing_panics_doc,
-    reason = "a test must stop if its setup fails"
-)]
 
 use nix::sched::{CloneFlags, unshare};
 

@@ -12,7 +12,7 @@ use cias_host::system::Sysroot;
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::guests::{GuestKind, ha};
+use super::{GuestKind, ha};
 
 const MANAGER_STATUS_FILE: &str = "/etc/pve/ha/manager_status";
 
