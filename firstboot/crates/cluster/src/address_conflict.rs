@@ -36,9 +36,6 @@ const REPLY_TIMEOUT: Duration = Duration::from_millis(700);
 /// How long [`find_holder_quickly`] waits for a reply after each probe.
 const QUICK_REPLY_TIMEOUT: Duration = Duration::from_millis(150);
 
-/// The agent recognises a conflict by these words, as all refusals share one exit code.
-const CONFLICT_PHRASE: &str = "is this node's address and the machine with the NIC";
-
 /// Has the last conflict for which `cias run` has refused to go on, since the boot.
 const LAST_CONFLICT_FILE: &str = "/run/cias/address-conflict";
 
@@ -289,14 +286,9 @@ fn conflict_message(address: Ipv4Addr, holder: &str, site: &Site) -> String {
         String::new()
     };
     format!(
-        "{address} {CONFLICT_PHRASE} {holder} answers for it: give that device another address, and this node goes on by itself; if it \
+        "{address} is this node's address and the machine with the NIC {holder} answers for it: give that device another address, and this node goes on by itself; if it \
          belongs to another site with the same addresses, give one of the two sites other ones (nodes.addresses, or network.founder and nodes.rows, in site.toml) and reinstall it{serial_hint}"
     )
-}
-
-/// Whether `cias run` was refused with this `message` because another device has the node's address.
-pub fn is_conflict_message(message: &str) -> bool {
-    message.contains(CONFLICT_PHRASE)
 }
 
 /// Whether `cias run` was refused with this `reason` because another device has the node's address.

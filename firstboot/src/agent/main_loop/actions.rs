@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use cias_cluster::address_conflict::is_conflict_message;
+use cias_cluster::address_conflict::was_refused_for_conflict;
 use cias_cluster::voting::view::ElectorView;
 use cias_election::founder::MachineId;
 use cias_election::founder::output::{DiscoveryEvent, PendingRequest};
@@ -464,7 +464,7 @@ impl Agent<'_> {
             }
             ActionOutcome::TryLater(reason) => self.retry_waiting_run(&reason),
             ActionOutcome::Refused(reason)
-                if is_conflict_message(&reason) && !self.is_stopped() =>
+                if was_refused_for_conflict(self.root, &reason) && !self.is_stopped() =>
             {
                 self.notify_of_failure(&reason, true);
                 self.retry_at =
