@@ -291,11 +291,18 @@ fn conflict_message(address: Ipv4Addr, holder: &str, site: &Site) -> String {
     )
 }
 
+/// Fails because of the `conflict`. All refusals share one exit code, so this one leaves a record.
+pub fn refuse<T>(root: &Sysroot, conflict: String) -> Result<T> {
+    files::create_dir(&root.path(RUN_DIR), 0o755)?;
+    let as_printed = text::lines(&conflict);
+    files::write(&root.path(LAST_CONFLICT_FILE), as_printed, 0o644)?;
+    Err(ErrorClass::Refused.error(conflict))
+}
+
 /// Whether `cias run` was refused with this `reason` because another device has the node's address.
-/// All refusals share one exit code, so the step leaves its own reason behind.
 pub fn was_refused_for_conflict(root: &Sysroot, reason: &str) -> bool {
     root.read_trimmed(LAST_CONFLICT_FILE)
-        .is_some_and(|conflict| reason.ends_with(&conflict))
+        .is_some_and(|conflict| text::lines(reason).ends_with(&conflict))
 }
 
 /// Makes sure that no other machine has the node's address. If this step was done before, it only
@@ -367,10 +374,7 @@ impl Step for AddressConflictStep {
         // The bridge stays up, so that the agent can find out when the address is free.
         let address = journal::read_identity(&system.root)?.address;
         release_address(system, address, &interfaces::local_addresses())?;
-        files::create_dir(&system.root.path(RUN_DIR), 0o755)?;
-        let as_printed = text::lines(&conflict);
-        files::write(&system.root.path(LAST_CONFLICT_FILE), as_printed, 0o644)?;
-        Err(ErrorClass::Refused.error(conflict))
+        refuse(&system.root, conflict)
     }
 }
 

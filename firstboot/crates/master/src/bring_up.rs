@@ -174,7 +174,7 @@ fn start_under_lock(system: &System, site: &Site, addresses: &[Ipv4Addr]) -> Res
             && let Some(conflict) =
                 address_conflict::find_conflict(system, site, interface, identity.address)?
         {
-            return Err(ErrorClass::Refused.error(conflict));
+            return address_conflict::refuse(&system.root, conflict);
         }
 
         // The LAN's address comes last, because it shows that all of this is done.
