@@ -85,7 +85,7 @@ written file cannot be built yet; 5 a file exists and --force was not given.
 
 Examples:
   cias-builder init --iso proxmox-ve.iso
-  cias-builder init --out rack-a.toml --secrets rack-a.secrets
+  cias-builder init --out rack-a.toml --secrets rack-a.secrets --proxmox-version 9
   cias-builder init --out rack-c.toml --system-disk /dev/sda --timezone UTC
   cias-builder init --out rack-d.toml --auto-remove never --auto-power-off 5
   cias-builder init --out home.toml --proxmox-version 9 \\
@@ -105,7 +105,7 @@ Examples:
 Exit codes: 0 no finding; 3 findings, an unusable ISO, or no release is named.
 
 Examples:
-  cias-builder check site.toml
+  cias-builder check --iso proxmox-ve.iso site.toml
   cias-builder check --iso proxmox-ve.iso --json site.toml
   cias-builder check --no-secrets rack-a.toml
   cat rack-a.secrets | cias-builder check --secrets - rack-a.toml")]

@@ -33,6 +33,13 @@ pub const ARGS: [&str; 8] = [
     "--without=keepalived",
 ];
 
+/// Names Proxmox VE 3.2 in a site file, so that `check` needs no ISO.
+pub fn name_pve3_in(site: &Path) {
+    let mut document: toml_edit::DocumentMut = fs::read_to_string(site).unwrap().parse().unwrap();
+    document["proxmox"]["version"] = toml_edit::value("3.2");
+    fs::write(site, document.to_string()).unwrap();
+}
+
 pub struct TestBench {
     pub dir: tempfile::TempDir,
 }

@@ -42,6 +42,17 @@ fn each_example_site_passes_check_without_a_warning() {
             fs::write(path, format!("{secrets}gateway_password_hash = '{hash}'\n")).unwrap();
         }
 
+        // The original plan suits both releases, and names none.
+        let site = bench.path().join("site.toml");
+        if cias_site::load(&site)
+            .unwrap()
+            .site
+            .proxmox
+            .version
+            .is_none()
+        {
+            crate::bench::name_pve3_in(&site);
+        }
         let check = bench.run(&["check", "site.toml"]);
         assert!(check.status.success(), "{}: {check:?}", example.display());
         assert!(

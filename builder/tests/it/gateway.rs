@@ -165,7 +165,7 @@ fn the_gateway_image_is_added_to_the_iso_and_survives_a_rebuild() {
     let bench = bench("appliance");
     assert_success(&image(&bench, &[], ""));
     assert!(
-        assert_success(&bench.run(&["check", "site.toml"]))
+        assert_success(&bench.run(&["check", "--iso", "in.iso", "site.toml"]))
             .contains("\ngateway   the appliance, behind 192.168.56.1")
     );
     let printed =

@@ -85,7 +85,7 @@ pvesm() { case $1 in add) make "$@" ;; *) grep -q "$2" made ;; esac; }
 fn changes_of_example(name: &str) -> String {
     let bench = TestBench::new();
     add_example(&bench, name);
-    let plan = assert_success(&bench.run(&["check", "site.toml"]));
+    let plan = assert_success(&bench.run(&["check", "--iso", "in.iso", "site.toml"]));
     let site = cias_site::load(&bench.path().join("site.toml"))
         .unwrap()
         .site;

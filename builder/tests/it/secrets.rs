@@ -19,6 +19,7 @@ pub fn bench_with_secrets_elsewhere() -> TestBench {
         "--secrets",
         "secrets.toml",
         "--accept-eula",
+        "--proxmox-version=3.2",
     ];
     let answers = ["--mail", "a@example.com", "--password-hash", HASH];
     assert_success(&bench.run(&[&init[..], &answers].concat()));

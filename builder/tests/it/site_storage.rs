@@ -3,7 +3,7 @@
 
 use std::fs;
 
-use crate::bench::TestBench;
+use crate::bench::{TestBench, name_pve3_in};
 use crate::common;
 
 /// The commands that forecast a build.
@@ -12,6 +12,12 @@ const COMMANDS: [&str; 3] = [
     "check site.toml --iso in.iso",
     "inspect in.iso",
 ];
+
+fn bench_of_pve3() -> TestBench {
+    let bench = TestBench::new();
+    name_pve3_in(&bench.path().join("site.toml"));
+    bench
+}
 
 /// Runs a command line, asserts its exit code, and returns standard output and error together.
 #[track_caller]
@@ -24,7 +30,7 @@ fn output_of(bench: &TestBench, line: &str, code: i32) -> String {
 
 #[test]
 fn added_packages_and_missing_features_are_reported() {
-    let bench = TestBench::new();
+    let bench = bench_of_pve3();
     for command in COMMANDS {
         let text = output_of(&bench, command, 0);
         assert!(
@@ -61,7 +67,7 @@ fn added_packages_and_missing_features_are_reported() {
 
 #[test]
 fn an_iso_that_was_built_without_storage_says_so() {
-    let bench = TestBench::new();
+    let bench = bench_of_pve3();
     bench.built();
 
     let text = output_of(&bench, "inspect out.iso", 0);
@@ -74,7 +80,7 @@ fn an_iso_that_was_built_without_storage_says_so() {
 
 #[test]
 fn a_part_of_moosefs_is_refused() {
-    let bench = TestBench::new();
+    let bench = bench_of_pve3();
     common::put(
         bench.path(),
         "debs/mfs-master_1.6.27_amd64.deb",
@@ -93,7 +99,7 @@ fn a_part_of_moosefs_is_refused() {
 
 #[test]
 fn a_gateway_vm_without_keepalived_is_refused() {
-    let bench = TestBench::new();
+    let bench = bench_of_pve3();
     let mut site = String::from_utf8(bench.bytes("site.toml")).unwrap();
     for key in ["kind", "proxmox_address", "netmask", "gateway"] {
         site = site.replace(&format!("#~ {key} = "), &format!("{key} = "));
@@ -107,7 +113,7 @@ fn a_gateway_vm_without_keepalived_is_refused() {
 
 #[test]
 fn customize_turns_moosefs_on_only_if_the_iso_has_it() {
-    let bench = TestBench::new();
+    let bench = bench_of_pve3();
     let site = String::from_utf8(bench.bytes("site.toml")).unwrap();
     let site = site.replace("\n[moosefs]\n", "\n[moosefs]\nenable = false\n");
     common::put(bench.path(), "off.toml", 0o600, site.as_bytes());

@@ -33,14 +33,9 @@ pub fn measure_quick_commands(
     let mut lines = Vec::new();
     let timed = [
         (
-            "`check` of a site file",
-            programs.builder.as_path(),
-            vec!["check", &*site],
-        ),
-        (
             "`check` of a site file against an ISO",
-            &programs.builder,
-            vec!["check", &site, "--iso", &iso],
+            programs.builder.as_path(),
+            vec!["check", &*site, "--iso", &iso],
         ),
         (
             "`inspect` without its probes",

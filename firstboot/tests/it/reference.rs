@@ -25,6 +25,9 @@ secrets_file = \"secrets.toml\"
 
 [install]
 accept_eula = true
+
+[proxmox]
+version = "9"
 ```
 
 ## Rules

@@ -102,6 +102,7 @@ fn a_site_that_the_installer_could_not_carry_out_is_refused_by_check_and_build()
         wanted,
         &before,
     );
+    crate::bench::name_pve3_in(&path);
     assert_eq!(bench.run(&["check", "site.toml"]).status.code(), Some(0));
 }
 

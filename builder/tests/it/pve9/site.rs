@@ -57,6 +57,7 @@ fn keys_that_a_node_would_not_follow_are_findings_of_each_command() {
     }
 
     // The same site suits Proxmox VE 3.2.
+    crate::bench::name_pve3_in(&bench.path().join("changed.toml"));
     stdout_of(run(&bench, "check changed.toml"));
 }
 
@@ -162,7 +163,9 @@ fn the_plan_is_that_of_the_platform() {
     ] {
         assert!(plan.contains(wanted), "{wanted} is not in {plan}");
     }
-    let plan = stdout_of(run(&bench, "check site.toml"));
+    common::put(bench.path(), "of-3.2.toml", 0o600, site.as_bytes());
+    crate::bench::name_pve3_in(&bench.path().join("of-3.2.toml"));
+    let plan = stdout_of(run(&bench, "check of-3.2.toml"));
     assert!(
         plan.contains("\nsystem    ext3") && !plan.contains("\nHA "),
         "{plan}"

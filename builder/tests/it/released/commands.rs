@@ -148,13 +148,10 @@ fn exit_codes_mean_what_they_meant() {
 #[test]
 fn each_earlier_name_of_the_program_still_works() {
     for (typed, wanted) in [
-        (
-            "/data/cias/dlll_cias-setup.sh",
-            "Setup(SetupArgs { site: None,",
-        ),
+        ("/data/cias/dlll_cias-setup.sh", "Setup { site: None,"),
         (
             "dlll_cias-setup.sh site.toml",
-            "Setup(SetupArgs { site: Some(\"site.toml\"),",
+            "Setup { site: Some(\"site.toml\"),",
         ),
         (
             "dlll_cias-setup.sh --yes --keep-file",

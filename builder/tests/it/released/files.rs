@@ -47,12 +47,16 @@ fn site_files_of_each_release_mean_what_they_meant_until_the_new_defaults_count(
         let file = dir.path().join(format!("{name}.toml"));
         let kept = cias_site::former_defaults::keep(&fs::read_to_string(&file).unwrap());
         fs::write(&file, kept).unwrap();
+        // The releases assumed this version, and the changelog asks the user to name it.
+        crate::bench::name_pve3_in(&file);
 
         let json = assert_success(&builder(
             dir.path(),
             &["check", "--json", &format!("{name}.toml")],
         ));
-        let released = read_json(&dir.path().join(format!("check-{name}.json")));
+        let mut released = read_json(&dir.path().join(format!("check-{name}.json")));
+        released["platform_assumed"] = false.into();
+        released["site"]["proxmox"]["version"] = "3.2".into();
         let today = serde_json::from_str(&json).unwrap();
         assert!(
             released["site"]["network"]["vip"].is_string()
@@ -231,7 +235,10 @@ fn each_json_field_that_the_release_printed_is_still_there() {
     );
 
     for (name, args) in [
-        ("check-site", &["check", "--json", "site.toml"][..]),
+        (
+            "check-site",
+            &["check", "--json", "--iso", "in.iso", "site.toml"][..],
+        ),
         ("inspect", &["inspect", "--json", "out.iso"]),
         (
             "inspect-verify",

@@ -27,7 +27,7 @@ fn record_the_media() {
     let built = assert_success(&bench.build("out.iso", &["--json"]));
     fs::write(media.join("build.json"), built).unwrap();
     for (name, line) in [
-        ("check-site", "check --json site.toml"),
+        ("check-site", "check --json --iso in.iso site.toml"),
         ("inspect", "inspect --json out.iso"),
         (
             "inspect-verify",

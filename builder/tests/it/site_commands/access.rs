@@ -8,7 +8,7 @@ const GATEWAY_VM: &str = "--gateway-vm appliance --gateway-vm-address 192.0.2.10
 /// What `check` prints for a site that was made with `options`.
 fn plan_after_init(options: &str) -> String {
     let dir = tempfile::tempdir().unwrap();
-    let output = init_with(dir.path(), options);
+    let output = init_with(dir.path(), &format!("--proxmox-version 3.2 {options}"));
     assert!(output.status.success(), "{output:?}");
     text(&builder(dir.path(), &["check", "site.toml"]).stdout)
 }
@@ -72,7 +72,7 @@ fn init_and_check_warn_of_a_gateway_without_a_password() {
         let dir = dir.path();
         std::fs::write(dir.join("hash"), HASH).unwrap();
 
-        let options = format!("{GATEWAY_VM} --secrets keys.toml {option}");
+        let options = format!("{GATEWAY_VM} --proxmox-version 3.2 --secrets keys.toml {option}");
         assert_eq!(warns(init_with(dir, &options)), wanted);
         assert_eq!(warns(builder(dir, &["check", "site.toml"])), wanted);
         assert!(!warns(builder(

@@ -53,7 +53,9 @@ fn each_option_decides_its_actions() {
     ] {
         let dir = tempfile::tempdir().unwrap();
         assert!(init_with(dir.path(), options).status.success(), "{options}");
-        assert_eq!(enabled_actions(dir.path(), &[]), wanted, "{options}");
+        crate::common::live_root(dir.path());
+        let enabled = enabled_actions(dir.path(), &["--iso", "in.iso"]);
+        assert_eq!(enabled, wanted, "{options}");
     }
 }
 
@@ -62,7 +64,7 @@ fn the_plan_gives_each_delay_even_if_it_is_the_default_of_another_section() {
     let dir = tempfile::tempdir().unwrap();
     init_with(
         dir.path(),
-        "--auto-remove 15 --auto-power-off 30 --auto-restore 7",
+        "--proxmox-version 3.2 --auto-remove 15 --auto-power-off 30 --auto-restore 7",
     );
 
     let plan = text(&builder(dir.path(), &["check", "site.toml"]).stdout);
@@ -146,7 +148,7 @@ fn proxmox_ve_9_removes_nodes_and_powers_off_without_a_ups_only_on_request() {
     ] {
         assert!(init_with(dir, options).status.success(), "{options}");
         assert_eq!(enabled_actions(dir, &["--iso", "in.iso"]), wanted);
-        let plan = text(&builder(dir, &["check", "site.toml"]).stdout);
+        let plan = text(&builder(dir, &["check", "--iso", "in.iso", "site.toml"]).stdout);
         assert_eq!(
             plan.contains("only if a UPS reports it"),
             needs_ups,
@@ -185,7 +187,7 @@ fn the_questions_for_proxmox_ve_9_name_the_price_of_its_ha() {
 #[test]
 fn a_site_formats_once_and_one_that_wipes_at_every_boot_gets_a_warning() {
     let dir = tempfile::tempdir().unwrap();
-    init_with(dir.path(), "");
+    init_with(dir.path(), "--proxmox-version 3.2");
     let file = dir.path().join("site.toml");
     let written = std::fs::read_to_string(&file).unwrap();
     let default = "\n# first_setup_only = true\n";

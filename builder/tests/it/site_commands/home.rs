@@ -10,7 +10,10 @@ const HOME: &str = "--gateway 192.168.1.1/24 --addresses 192.168.1.11..192.168.1
 /// The site, and what `check` prints for it.
 fn home_site(options: &str) -> (LoadedSite, String) {
     let dir = tempfile::tempdir().unwrap();
-    let output = init_with(dir.path(), &format!("{HOME} {options}"));
+    let output = init_with(
+        dir.path(),
+        &format!("{HOME} --proxmox-version 3.2 {options}"),
+    );
     assert!(output.status.success(), "{output:?}");
 
     let output = builder(dir.path(), &["check", "site.toml"]);

@@ -73,7 +73,10 @@ fn secrets_in_a_second_file_leave_none_in_the_first() {
         "--password-hash",
         HASH,
     ];
-    let output = builder(dir.path(), &[&args[..], &["--accept-eula"]].concat());
+    let output = builder(
+        dir.path(),
+        &[&args[..], &["--accept-eula", "--proxmox-version=9"]].concat(),
+    );
 
     assert_eq!(output.status.code(), Some(0), "{}", text(&output.stderr));
 
@@ -468,7 +471,10 @@ fn init_pins_the_founder_by_mac_address_or_serial_number() {
         ("serial=CZ\"@mail@", "pinned by serial CZ\"@mail@\n"),
     ] {
         let dir = tempfile::tempdir().unwrap();
-        let output = init_with(dir.path(), &format!("--founder {founder}"));
+        let output = init_with(
+            dir.path(),
+            &format!("--proxmox-version 9 --founder {founder}"),
+        );
         assert_eq!(output.status.code(), Some(0), "{output:?}");
 
         let plan = text(&builder(dir.path(), &["check", "site.toml"]).stdout);

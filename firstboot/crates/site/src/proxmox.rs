@@ -57,7 +57,7 @@ pub(crate) fn read(section: &TableReader) -> ProxmoxConfig {
         version: declare(section, "version", AtOnce)
             .means(
                 "the release that the site is made for; ISOs and nodes of the other one refuse it. \
-                 Without this key and `--iso`, `check` assumes 3.2, and `match` refuses",
+                 Without this key, `check` and `match` need `--iso`",
             )
             .text(ProxmoxVersion::parse),
         repository: declare(section, "repository", AtOnce)
