@@ -32,12 +32,12 @@ const OUTBOUND_TABLE: &str = "7323";
 const REPLY_TABLE: &str = "7324";
 
 /// Does this node hold the WAN address, and lack the right rule or routes?
-pub(crate) fn needs_update(system: &System, site: &Site) -> Result<bool> {
+pub fn needs_update(system: &System, site: &Site) -> Result<bool> {
     Ok(!update_commands(system.runner, site)?.is_empty())
 }
 
 /// Brings rule and routes up to date, if this node holds the WAN address.
-pub(crate) fn update(system: &System, site: &Site) -> Result<()> {
+pub fn update(system: &System, site: &Site) -> Result<()> {
     for command in update_commands(system.runner, site)? {
         system.runner.run(&command)?;
     }

@@ -5,7 +5,7 @@
 )]
 
 pub mod bring_up;
-mod default_route;
+pub mod default_route;
 pub mod enrol_session;
 pub mod firewall_rules;
 pub mod keepalived;

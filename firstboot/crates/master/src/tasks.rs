@@ -1,4 +1,4 @@
-//! The periodic tasks that keep the firewall's rules and the cluster's networks as the site wants them.
+//! The periodic tasks that keep the firewall's rules, the routes and the cluster's networks as the site wants them.
 
 use std::time::Duration;
 
@@ -11,8 +11,8 @@ use cias_site::Site;
 use cias_state::periodic::{Task, TaskNode};
 use cias_storage::moosefs::CHUNKSERVER_PORT;
 
-use crate::firewall_rules;
 use crate::keepalived::hidden_vip;
+use crate::{firewall_rules, transitions};
 
 /// How often the Master checks whether the site needs other rules in Proxmox's firewall.
 const FIREWALL_CHECK_INTERVAL: Duration = Duration::from_secs(10);
@@ -20,12 +20,17 @@ const FIREWALL_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// How often Proxmox VE's migration network is compared with the site's, and with the VIP.
 const MIGRATION_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
+const WAN_ROUTE_CHECK_INTERVAL: Duration = Duration::from_secs(30);
+
 pub fn of_node(root: &Sysroot) -> Vec<Task> {
     vec![
         Task::new("firewall", FIREWALL_CHECK_INTERVAL, |node| {
             firewall_rules::update(node.root)
         })
         .only_if(capabilities::of(root).has_firewall),
+        Task::new("wan-routes", WAN_ROUTE_CHECK_INTERVAL, |node| {
+            transitions::repair_routes(node.system, &node.site()?)
+        }),
     ]
 }
 

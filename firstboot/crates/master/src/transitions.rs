@@ -128,26 +128,22 @@ fn demote(system: &System, vip: Ipv4Addr, has_vip: impl Fn() -> Result<bool>) ->
     services::stop(system, StopReason::AddressesGone)
 }
 
-/// Whether the routes do not fit the WAN address, as after a call that was killed.
-pub fn routes_need_repair(system: &System, site: &Site) -> Result<bool> {
+/// Finishes the routes of a call that was killed, since keepalived does not repeat it.
+pub(crate) fn repair_routes(system: &System, site: &Site) -> Result<()> {
     let Some(route) = WanRoute::of(&site.network) else {
-        return Ok(false);
+        return Ok(());
     };
-    Ok(
-        wan_route::has_rule(system.runner)? != route.is_address_here()?
-            || default_route::needs_update(system, site)?,
-    )
-}
-
-/// Gives the node the routes that go with the addresses that it has.
-pub fn repair_routes(system: &System, site: &Site) -> Result<()> {
     let _lock = files::lock_blocking(&system.root.path(TRANSITION_LOCK))?;
-    match WanRoute::of(&site.network) {
-        Some(route) if route.is_address_here()? => {
-            route.add(system.runner)?;
-            default_route::update(system, site)
-        }
-        _ => wan_route::remove(system.runner).map(drop),
+    let has_address = route.is_address_here()?;
+    if wan_route::has_rule(system.runner)? == has_address {
+        return Ok(());
+    }
+
+    log::info!("agent: the routes to the WAN do not fit this node's addresses, and are set again");
+    if has_address {
+        route.add(system.runner)
+    } else {
+        wan_route::remove(system.runner).map(drop)
     }
 }
 

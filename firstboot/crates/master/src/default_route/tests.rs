@@ -10,7 +10,7 @@ use cias_site::testing::example_with;
 
 use super::{needs_update, update};
 use crate::testing::{WAN_SETTINGS, site_with_gateway};
-use crate::transitions::{repair_routes, routes_need_repair};
+use crate::transitions::repair_routes;
 use crate::wan_route::{self, WanRoute};
 
 /// The source address that a new connection to `destination` gets. Nothing is sent.
@@ -138,12 +138,10 @@ fn a_promotion_or_a_demotion_that_is_cut_short_is_finished_by_the_agent_or_the_n
                     shell("ip address delete 192.0.2.101/24 dev vmbr0");
                 }
                 let was_cut = failpoint::cut_at(point, || change(is_master));
-                if routes_need_repair(&system, &site).unwrap() {
-                    repair_routes(&system, &site).unwrap();
-                }
+                repair_routes(&system, &site).unwrap();
+                update(&system, &site).unwrap();
                 let wanted = &wanted[usize::from(is_master)];
                 assert_eq!(routing(is_master), *wanted, "{is_master} {point}");
-                assert!(!routes_need_repair(&system, &site).unwrap());
                 if !was_cut {
                     break;
                 }

@@ -23,7 +23,7 @@ use anyhow::{Result, bail};
 use cias_host::outcome::ErrorClass;
 use cias_host::system::{Sysroot, System};
 use cias_host::{files, logging};
-use cias_master::transitions;
+use cias_master::default_route;
 use cias_site::Site;
 use cias_state::periodic::TaskNode;
 use cias_state::runtime;
@@ -71,8 +71,8 @@ const SETTINGS: [NetworkSetting; 5] = [
     },
     NetworkSetting {
         action: "update the Master's routes to the WAN",
-        is_due: transitions::routes_need_repair,
-        apply: transitions::repair_routes,
+        is_due: default_route::needs_update,
+        apply: default_route::update,
     },
 ];
 
