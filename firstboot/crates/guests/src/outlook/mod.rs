@@ -43,7 +43,9 @@ pub fn of_cluster(root: &Sysroot, site: &Site) -> Result<Vec<GuestOutlook>> {
 
 /// Sentences that say which guests of the dead `node` restart, and why the others do not.
 pub fn describe_loss(root: &Sysroot, site: &Site, node: &str) -> Vec<String> {
-    match fates_after_loss(root, site, node) {
+    // ha-manager may move a guest's configuration between its listing and its reading.
+    let read = || fates_after_loss(root, site, node);
+    match read().or_else(|_| read()) {
         Ok(fates) => fate::describe(&fates, |id| read_guest_name(root, id)),
         Err(error) => vec![format!("what becomes of its guests is unknown: {error:#}")],
     }
@@ -234,15 +236,17 @@ impl<'a> Forecast<'a> {
 
     /// The fate of a guest that has gone from the dead node `lost` to `owner`.
     fn after_move(&self, guest: &GuestConfig, lost: &str, owner: &str) -> Result<Fate> {
-        let is_running = running::RunningGuests::read(self.root, self.view, owner)?.contains(guest);
+        let is_running = || -> Result<bool> {
+            Ok(running::RunningGuests::read(self.root, self.view, owner)?.contains(guest))
+        };
 
         // ha-manager also moves a guest to a node that lacks its storage, bridge or snippet, and
         // needs some rounds to give up there.
         let stranded = Guest::new(guest.clone(), lost, GuestState::Down);
         let target = self.targets.as_ref().and_then(|it| it.nodes.get(owner));
-        if !is_running
-            && self.restarter.keeps_running(guest.id)
+        if self.restarter.keeps_running(guest.id)
             && target.is_some_and(|node| crate::objection(&stranded, owner, node).is_some())
+            && !is_running()?
             && let Some((_, fate)) = self.fates_by_placement(lost, vec![stranded]).pop_first()
         {
             return Ok(fate);
@@ -254,7 +258,7 @@ impl<'a> Forecast<'a> {
             self.restarter.keeps_running(guest.id) && !self.restarter.has_given_up(owner, guest.id);
         let is_up_or_starting = is_left_to_ha
             || moves::find(self.root, guest.id)?.is_some_and(|it| it.outcome.is_none())
-            || is_running;
+            || is_running()?;
 
         Ok(if !is_up_or_starting {
             Fate::Uncertain(obstacle(format!(
