@@ -62,11 +62,11 @@ fn rename_one_by_one(rack: &mut Rack, start_over: &GuideStep) -> Result<()> {
 
     let founder = &rack.servers[0];
     let boots = founder.boot_count();
-    // The reboot may end the shell, so its exit code says nothing.
     let command = start_over.command();
-    founder.output(&format!(
-        "(export CIAS_FAILPOINT='command reboot before'; {command}); [ $? = 137 ] && {command}"
-    ))?;
+    let killed = format!("(export CIAS_FAILPOINT='command reboot before'; {command}); exit $?");
+    founder.run_expecting(&killed, 137, &[])?;
+    // The reboot may end the shell, so its exit code says nothing.
+    founder.output(&command)?;
     rack.retry(|| {
         ensure!(founder.boot_count() > boots, "the server has not rebooted");
         Ok(())

@@ -27,7 +27,9 @@ pub(crate) fn of_three_nodes(rack: &mut Rack) -> Result<()> {
     cut(rack, 1, "cias demote", &format!("! {has_wan_rule}"))?;
     // Nobody repeats these two for keepalived, so the agent must do their work.
     rack.servers[0].run("ip rule delete table 7322")?;
+    rack.servers[1].run("ip rule add from 192.168.56.101 table 7322")?;
     rack.wait_on(0, has_wan_rule)?;
+    rack.wait_on(1, &format!("! {has_wan_rule}"))?;
 
     rack.import_and_back_up_gateway()?;
     let copy = "/var/lib/vz/dump/zentyal.tar.vma";

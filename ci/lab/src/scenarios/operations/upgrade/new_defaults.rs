@@ -51,6 +51,7 @@ pub(super) fn take_all(rack: &Rack) -> Result<()> {
     let plan = format!("{}: changes moosefs.closed", NODE_NAMES[2]);
     rack.wait_on(1, &format!("{FINISH} --dry-run | grep '{plan}$'"))?;
     run_with_kills(rack, 1, &format!("{FINISH} --yes"))?;
+    rack.wait_on_each("grep -x 'closed = true' /etc/cias/site.toml")?;
     let connect = "ip netns exec outsider timeout 5 bash -c ': </dev/tcp/cias-pve-master/9421'";
     server.run_expecting(connect, 1, &["refused"])?;
     server.run("ip link delete outsider && ip netns delete outsider")?;
