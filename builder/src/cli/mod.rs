@@ -85,7 +85,8 @@ written file cannot be built yet; 5 a file exists and --force was not given.
 
 Examples:
   cias-builder init --iso proxmox-ve.iso
-  cias-builder init --out rack-a.toml --secrets rack-a.secrets --proxmox-version 9
+  cias-builder init --out rack-a.toml --secrets rack-a.secrets \\
+    --proxmox-version 9
   cias-builder init --out rack-c.toml --system-disk /dev/sda --timezone UTC
   cias-builder init --out rack-d.toml --auto-remove never --auto-power-off 5
   cias-builder init --out home.toml --proxmox-version 9 \\

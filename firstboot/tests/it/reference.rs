@@ -27,7 +27,7 @@ secrets_file = \"secrets.toml\"
 accept_eula = true
 
 [proxmox]
-version = "9"
+version = \"9\"
 ```
 
 ## Rules
