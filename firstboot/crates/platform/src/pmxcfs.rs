@@ -5,20 +5,22 @@
     reason = "the one place that writes to pmxcfs"
 )]
 
+mod probe;
 pub mod synthetic;
 
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::UNIX_EPOCH;
 
 use anyhow::{Context, Result};
 use cias_host::failpoint;
 pub(crate) use cias_host::files::NO_QUORUM_MESSAGE;
 use cias_host::files::{classify_write_error, encode_lossless};
 use cias_host::outcome::ErrorClass;
-use cias_host::runner::Command;
-use cias_host::system::{Sysroot, System};
+use cias_host::system::Sysroot;
+
+pub use self::probe::is_responsive;
 
 pub const MOUNT_POINT: &str = "/etc/pve";
 
@@ -375,20 +377,6 @@ fn create_while_mounted(directory: &Path) -> io::Result<()> {
         }
     }
     Ok(())
-}
-
-/// Whether pmxcfs is mounted, and answers within `timeout`.
-pub fn is_responsive(system: &System, timeout: Duration) -> bool {
-    // A child process asks, because one that hangs there cannot exit. `statfs` is never cached, and
-    // the link needs a lookup, which can hang by itself. Its target may be missing, so any exit code will do.
-    let paths =
-        [MOUNT_POINT, LOCAL_NODE_LINK].map(|path| system.root.path(path).display().to_string());
-    let stat = Command::new("stat")
-        .arg("-f")
-        .args(paths)
-        .timeout(timeout)
-        .kill_grace(Duration::from_millis(100));
-    system.runner.output(&stat).is_ok() && is_mounted(&system.root)
 }
 
 #[cfg(test)]

@@ -98,7 +98,7 @@ pub(crate) fn of_two_nodes(rack: &mut Rack) -> Result<()> {
         rack,
         0,
         "cias rival-chunks set-aside",
-        "pgrep -f ^mfschunkserver",
+        "mfschunkserver test 2>&1 | grep pid:",
     )?;
     founder.run("grep -r -l losers /data/disk1/rival-* && ! grep -r -l losers /data/disk1/??")?;
     rack.wait_on_each("grep winner /mnt/mfs/disk")

@@ -50,8 +50,8 @@ struct Shutdown {
 
 impl StoppedGuests {
     fn file(node: &str) -> JsonFile<Self, Strict> {
-        let directory = pmxcfs::node_dir(node);
-        JsonFile::shared_at(format!("{directory}/cias-stopped-guests.json"))
+        let path = format!("{}/cias-stopped-guests.json", pmxcfs::node_dir(node));
+        JsonFile::shared_at(path)
     }
 
     fn read(root: &Sysroot, node: &str) -> Result<Self> {
