@@ -22,9 +22,6 @@ pub const IDENTITY_CONFIRMED_MARKER: &str = "/run/cias/place-confirmed";
 /// Exists while the agent cannot load the firewall rules for guests, and says why.
 pub const GUEST_FILTER_FAILURE: &str = "/run/cias/guest-filter-failure";
 
-/// How [`RuntimeStatus::run_outcome`] begins after a successful run.
-pub const RUN_SUCCESS_PREFIX: &str = "this node is ";
-
 /// What the agent publishes about itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RuntimeStatus {
@@ -88,6 +85,9 @@ pub struct RuntimeStatus {
     /// What became of `cias run`, in one sentence.
     #[serde(rename = "run")]
     pub run_outcome: Option<String>,
+    /// Whether `run_outcome` reports a success.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub run_succeeded: Option<bool>,
     /// Frames that were received and dropped.
     pub dropped: DroppedFrames,
 }
@@ -159,6 +159,26 @@ impl RuntimeStatus {
     /// Publishes this status.
     pub fn write(&self, root: &Sysroot) -> Result<()> {
         files::write_json(&root.path(AGENT_STATUS_FILE), self, 0o644)
+    }
+
+    pub fn set_run_outcome(&mut self, sentence: String, is_success: bool) {
+        self.run_outcome = Some(sentence);
+        self.run_succeeded = Some(is_success);
+    }
+
+    pub fn clear_run_outcome(&mut self) {
+        self.run_outcome = None;
+        self.run_succeeded = None;
+    }
+
+    /// What became of `cias run`, unless it has succeeded.
+    fn unsuccessful_run(&self) -> Option<&String> {
+        let outcome = self.run_outcome.as_ref()?;
+        // ONLY-FOR-0.5.0: the guess, because its agent does not say.
+        let is_success = self
+            .run_succeeded
+            .unwrap_or_else(|| outcome.starts_with("this node is "));
+        (!is_success).then_some(outcome)
     }
 
     /// What the agent does and hears, as a line of `cias status`.
@@ -248,10 +268,6 @@ impl AgentStatus {
             )];
         }
 
-        let unsuccessful_run = status
-            .run_outcome
-            .as_ref()
-            .filter(|outcome| !outcome.starts_with(RUN_SUCCESS_PREFIX));
         let election_problems = status.election_problems();
         status
             .silence_reason
@@ -259,7 +275,7 @@ impl AgentStatus {
             .chain(&status.cluster_problem)
             .chain(&status.foreign_vrrp)
             .chain(&election_problems)
-            .chain(unsuccessful_run)
+            .chain(status.unsuccessful_run())
             .map(|sentence| format!("agent: {sentence}"))
             .collect()
     }
@@ -300,6 +316,28 @@ mod tests {
                     .contains("not running; process"),
                 !running,
                 "{agent:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn only_an_unsuccessful_run_is_a_problem() {
+        for (sentence, run_succeeded, is_problem) in [
+            ("all is well", Some(true), false),
+            ("this node is broken", Some(false), true),
+            // ONLY-FOR-0.5.0: its agent does not say.
+            ("this node is a.example.com with 10.0.0.1", None, false),
+            ("`cias run` waits: no Master", None, true),
+        ] {
+            let status = RuntimeStatus {
+                run_outcome: Some(sentence.into()),
+                run_succeeded,
+                ..RuntimeStatus::default()
+            };
+            assert_eq!(
+                status.unsuccessful_run().is_some(),
+                is_problem,
+                "{sentence}"
             );
         }
     }

@@ -18,7 +18,6 @@ use cias_master::ActionOutcome;
 use cias_notify::event::FOREIGN_VRRP_REMEDY;
 use cias_state::agent::{SavedOffer, StopReason};
 use cias_state::backoff::Backoff;
-use cias_state::runtime::RUN_SUCCESS_PREFIX;
 use cias_state::{engine, journal, pause, role};
 
 use super::Agent;
@@ -310,7 +309,7 @@ impl Agent<'_> {
             self.has_run_left_work = true;
         } else if self.has_run_left_work && self.job.is_none() {
             self.has_run_left_work = false;
-            self.status.run_outcome = None;
+            self.status.clear_run_outcome();
         }
     }
 
@@ -439,6 +438,7 @@ impl Agent<'_> {
         }
 
         self.clear_hardware_clock_pending();
+        let is_success = outcome == ActionOutcome::Done;
         let is_unfinished = !matches!(
             outcome,
             ActionOutcome::Done | ActionOutcome::Left | ActionOutcome::Withdrawn
@@ -457,7 +457,7 @@ impl Agent<'_> {
                 let status = self.journal_status()?;
                 let address = status.address.map(|address| address.to_string());
                 format!(
-                    "{RUN_SUCCESS_PREFIX}{} with {}",
+                    "this node is {} with {}",
                     status.fqdn.unwrap_or_default(),
                     address.unwrap_or_default()
                 )
@@ -488,7 +488,7 @@ impl Agent<'_> {
         if self.status.run_outcome.as_ref() != Some(&message) {
             self.announce(&message);
         }
-        self.status.run_outcome = Some(message);
+        self.status.set_run_outcome(message, is_success);
         self.is_run_unfinished = is_unfinished;
         self.forget_run_finished_by_hand();
         self.publish_status(true);

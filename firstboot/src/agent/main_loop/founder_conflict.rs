@@ -49,7 +49,7 @@ impl Agent<'_> {
                 if self.status.run_outcome.as_ref() != Some(&message) {
                     self.announce(&message);
                 }
-                self.status.run_outcome = Some(message);
+                self.status.set_run_outcome(message, false);
                 self.is_run_unfinished = false;
                 return Ok(());
             }
@@ -69,7 +69,7 @@ impl Agent<'_> {
         self.save_and_act()?;
         if self.save_error.is_none() {
             self.election.set_setup_stopping(false);
-            self.status.run_outcome = None;
+            self.status.clear_run_outcome();
             let message = self.pending_yield.take();
             if !is_begun && let Some(message) = message {
                 self.announce(&message);
