@@ -130,7 +130,9 @@ impl DiskInventory<'_> {
                 "a machine starts from it, and it holds no system that is known here: {data}"
             )),
             DiskContent::SystemWithGuests(what) => Some(format!("it holds {what}")),
-            DiskContent::Nothing | DiskContent::System(_) => None,
+            DiskContent::Nothing | DiskContent::UnfinishedInstallation | DiskContent::System(_) => {
+                None
+            }
         }
     }
 
@@ -170,7 +172,7 @@ impl DiskInventory<'_> {
             has_data_disk_label(disk)
                 || self.has_installation(disk)
                 || self.has_system_group_or_pool(disk)
-                || self.content(disk).describe() == Some(content::UNFINISHED_INSTALLATION)
+                || self.content(disk) == DiskContent::UnfinishedInstallation
         })
     }
 
@@ -434,7 +436,9 @@ fn data_protection_reason(disk: &Disk, content: &DiskContent) -> Option<String> 
     let what = match content {
         DiskContent::Data(data) => format!("data and no operating system ({data})"),
         DiskContent::SystemWithGuests(what) => what.clone(),
-        DiskContent::Nothing | DiskContent::System(_) => return None,
+        DiskContent::Nothing | DiskContent::UnfinishedInstallation | DiskContent::System(_) => {
+            return None;
+        }
     };
     let serial_hint = disk
         .serial

@@ -16,13 +16,13 @@ const EXTENDED_PARTITION_SIZE: u64 = 1024;
 /// How many items on one disk are named; the rest are only counted.
 const MAX_ITEMS_SHOWN: usize = 3;
 
-pub(super) const UNFINISHED_INSTALLATION: &str = "an unfinished installation of Proxmox VE";
-
 /// What a disk holds.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DiskContent {
     /// No data: blank, wiped, or partitions with nothing or swap space in them.
     Nothing,
+    /// What an interrupted installer of Proxmox VE has left. It counts as a system.
+    UnfinishedInstallation,
     /// An operating system, beside which there may be data.
     System(String),
     /// The system of a host that CIAS has not installed, and the guests that it has or may have.
@@ -70,7 +70,7 @@ impl DiskContent {
         } else if is_bootable && is_esxi(disk) {
             system("ESXi")
         } else if is_unfinished_installation(disk) || is_unfinished_esp_installation(disk) {
-            Self::System(UNFINISHED_INSTALLATION.to_owned())
+            Self::UnfinishedInstallation
         } else if data.is_empty() {
             Self::Nothing
         } else {
@@ -88,13 +88,14 @@ impl DiskContent {
 
     /// Whether nobody loses anything if the disk is erased.
     pub(super) fn is_expendable(&self) -> bool {
-        matches!(self.describe(), None | Some(UNFINISHED_INSTALLATION))
+        matches!(self, Self::Nothing | Self::UnfinishedInstallation)
     }
 
     /// The content in words, or `None` for a disk without data.
     pub fn describe(&self) -> Option<&str> {
         match self {
             Self::Nothing => None,
+            Self::UnfinishedInstallation => Some("an unfinished installation of Proxmox VE"),
             Self::System(what) | Self::SystemWithGuests(what) | Self::Data(what) => Some(what),
         }
     }
@@ -424,7 +425,7 @@ mod tests {
                 ..disk("sda", 10)
             };
             let found = DiskContent::classify(&disk, &DiskInspection::default());
-            let wanted = DiskContent::System("an unfinished installation of Proxmox VE".into());
+            let wanted = DiskContent::UnfinishedInstallation;
             assert_eq!(found == wanted, unfinished, "{what}: {found:?}");
         }
     }
@@ -449,8 +450,12 @@ mod tests {
                 ..disk("nvme0n1", 10)
             };
             let found = DiskContent::classify(&disk, &DiskInspection::default());
-            let is_system = matches!(found, DiskContent::System(_));
-            assert_eq!(is_system, unfinished, "{numbers:?} {kinds:?}: {found:?}");
+            let is_as_wanted = match found {
+                DiskContent::UnfinishedInstallation => unfinished,
+                DiskContent::System(_) => false,
+                _ => !unfinished,
+            };
+            assert!(is_as_wanted, "{numbers:?} {kinds:?}: {found:?}");
         }
     }
 
