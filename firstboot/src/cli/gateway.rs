@@ -308,7 +308,8 @@ fn check(system: &System, reading: &ReadArgs) -> Result<()> {
         }
     };
 
-    let (router, mut warnings) = (loaded.router, loaded.warnings);
+    let router = loaded.router;
+    let mut warnings: Vec<String> = loaded.warnings.iter().map(ToString::to_string).collect();
     let machines = router.machines.len();
     let size = CompressedSize::of(&text)?;
     warnings.extend(size.warning(&file, machines));

@@ -11,6 +11,7 @@ use cias_host::files;
 use cias_host::outcome::ErrorClass;
 use cias_host::system::{Sysroot, System};
 use cias_host::wait::Wait;
+use cias_site::findings::Warning;
 use serde::Serialize;
 
 use super::appliance::{self, ActivationFailed};
@@ -194,7 +195,7 @@ fn require_fits(root: &Sysroot, file: &str, text: &str) -> Result<()> {
     CompressedSize::of(text)?.require_fits_cluster(file)
 }
 
-fn log_warnings(warnings: &[String]) {
+fn log_warnings(warnings: &[Warning]) {
     for warning in warnings {
         log::warn!("{warning}");
     }

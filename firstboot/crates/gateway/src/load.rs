@@ -4,6 +4,7 @@ use std::path::Path;
 
 use anyhow::Result;
 use cias_host::outcome::ErrorClass;
+use cias_site::findings::Warning;
 use cias_site::{Finding, document};
 
 pub use super::read::{DEFAULT_LAN_ADDRESS, DEFAULT_MASTER_VIP, ServiceDefaults, service_defaults};
@@ -27,8 +28,7 @@ const MAX_SHOWN_FINDINGS: usize = 100;
 #[derive(Debug)]
 pub struct LoadedRouter {
     pub router: RouterConfig,
-    /// Lines about values that are allowed but may not be intended.
-    pub warnings: Vec<String>,
+    pub warnings: Vec<Warning>,
 }
 
 /// Reads the file at `path`, whichever editor saved it.

@@ -5,7 +5,7 @@ use std::path::Path;
 use cias_host::outcome::ErrorClass;
 use toml_edit::{DocumentMut, TomlError};
 
-use super::findings::{Finding, Findings};
+use super::findings::{Finding, Findings, Warning};
 use super::reader::TableReader;
 use super::shown::escape_invisible;
 use super::source::{self, MAX_SITE_BYTES, TextFile};
@@ -54,7 +54,7 @@ pub fn validate_text<T>(
     file: &str,
     text: &str,
     read: impl FnOnce(&TableReader<'_, '_>) -> T,
-) -> Result<(T, Vec<String>), Vec<Finding>> {
+) -> Result<(T, Vec<Warning>), Vec<Finding>> {
     let findings = Findings::new(file, text);
     let value = findings.parse().map(|document| {
         let root = TableReader::root(document.as_table(), &findings);

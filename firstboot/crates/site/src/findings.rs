@@ -114,6 +114,20 @@ impl fmt::Display for Finding {
     }
 }
 
+/// A remark on a value that is allowed, but may not be intended.
+#[derive(Clone, Debug)]
+pub struct Warning {
+    place: String,
+    /// The key and what its value leads to, without the location.
+    pub text: String,
+}
+
+impl fmt::Display for Warning {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(out, "{}: {}", self.place, self.text)
+    }
+}
+
 /// Line and column, both from 1.
 pub type LineColumn = (usize, usize);
 
@@ -161,7 +175,7 @@ pub(super) struct ValidationReport {
     /// In the order of the file.
     pub(crate) findings: Vec<Finding>,
     /// Lines about values that are allowed but may not be intended, in the order of the file.
-    pub(crate) warnings: Vec<String>,
+    pub(crate) warnings: Vec<Warning>,
     pub(crate) locations: KeyLocations,
 }
 
@@ -174,7 +188,7 @@ pub struct Findings {
     /// The paths that have a finding.
     failed_paths: RefCell<BTreeSet<String>>,
     errors: RefCell<Vec<Finding>>,
-    warnings: RefCell<Vec<(LineColumn, String)>>,
+    warnings: RefCell<Vec<(LineColumn, Warning)>>,
     has_syntax_error: Cell<bool>,
 }
 
@@ -293,11 +307,11 @@ impl Findings {
     /// Warns about an allowed value; `consequence` says what it leads to.
     pub fn warn(&self, path: &str, consequence: &str) {
         let location = self.locations.borrow().of(path);
-        let place = describe_place(&self.file, location);
-        let line = format!("{place}: {}: {consequence}", display_path(path));
-        self.warnings
-            .borrow_mut()
-            .push((location, escape_invisible(&line)));
+        let warning = Warning {
+            place: escape_invisible(&describe_place(&self.file, location)),
+            text: escape_invisible(&format!("{}: {consequence}", display_path(path))),
+        };
+        self.warnings.borrow_mut().push((location, warning));
     }
 
     /// Returns everything in the order of the file.
@@ -306,7 +320,7 @@ impl Findings {
         let mut warnings = self.warnings.into_inner();
         findings.sort_by_key(|finding| (finding.line, finding.column));
         warnings.sort_by_key(|(location, _)| *location);
-        let warnings = warnings.into_iter().map(|(_, line)| line).collect();
+        let warnings = warnings.into_iter().map(|(_, warning)| warning).collect();
         ValidationReport {
             findings,
             warnings,

@@ -7,7 +7,7 @@ use anyhow::{Context, Result};
 use cias_host::quote;
 use toml_edit::{DocumentMut, Item, TableLike};
 
-use super::findings::{Finding, Findings, KeyLocations, ValidationReport};
+use super::findings::{Finding, Findings, KeyLocations, ValidationReport, Warning};
 use super::hooks::embed;
 use super::read::{self, SecretsFile};
 use super::reader::TableReader;
@@ -207,9 +207,10 @@ fn load_and_validate(
 
     let ValidationReport {
         findings: mut all_findings,
-        mut warnings,
+        warnings,
         locations,
     } = findings.finish();
+    let mut warnings: Vec<String> = warnings.iter().map(Warning::to_string).collect();
     all_findings.extend(secrets_file.iter().flat_map(|file| file.findings.clone()));
     if !all_findings.is_empty() {
         return Ok(Err(all_findings));

@@ -6,6 +6,7 @@ use std::net::Ipv4Addr;
 
 use cias_gateway::access::{self, NameAccess};
 use cias_gateway::load::{self, AccessLevel, MachineRow, RouterConfig};
+use cias_site::findings::Warning;
 use ipnet::Ipv4Net;
 
 pub(super) fn of_change(active: &RouterConfig, new: &RouterConfig) -> Vec<String> {
@@ -36,24 +37,20 @@ pub(super) fn of_change(active: &RouterConfig, new: &RouterConfig) -> Vec<String
 
 /// The warnings of `check` that only the `new` file has, without their locations, which any edit
 /// shifts. Several entries can have the same warning, so they are counted.
-pub(super) fn added(active: &[String], new: &[String]) -> Vec<String> {
+pub(super) fn added(active: &[Warning], new: &[Warning]) -> Vec<String> {
     let mut known: HashMap<&str, usize> = HashMap::new();
     for warning in active {
-        *known.entry(without_location(warning)).or_default() += 1;
+        *known.entry(&warning.text).or_default() += 1;
     }
 
     let mut added = Vec::new();
-    for warning in new.iter().map(|warning| without_location(warning)) {
+    for warning in new.iter().map(|warning| warning.text.as_str()) {
         match known.get_mut(warning) {
             Some(count) if *count > 0 => *count -= 1,
             _ => added.push(warning.to_owned()),
         }
     }
     added
-}
-
-fn without_location(warning: &str) -> &str {
-    warning.split_once(": ").map_or(warning, |(_, rest)| rest)
 }
 
 fn audience(level: Option<AccessLevel>) -> &'static str {

@@ -69,7 +69,7 @@ impl Snapshot {
         Ok(Self {
             version: version.number,
             master_ports: ports.remove(&router.master.address).unwrap_or_default(),
-            warnings: loaded.warnings,
+            warnings: loaded.warnings.iter().map(ToString::to_string).collect(),
             router,
             entries,
             listings,
