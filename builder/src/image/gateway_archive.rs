@@ -155,12 +155,7 @@ impl GatewayArchive {
     fn require_whole(&self, unpacked: impl Read, interrupt: &Interrupt) -> Result<()> {
         let result = vma::require_whole(unpacked, || interrupt.check());
         interrupt.check()?;
-        result.map_err(|error| {
-            self.error(
-                &format!("a damaged archive ({error})"),
-                "a whole one: copy it again",
-            )
-        })
+        result.map_err(|error| self.error(&format!("a damaged archive ({error})"), "copy it again"))
     }
 }
 
@@ -190,5 +185,27 @@ pub(crate) fn require_gateway_for_site(
                  with --gateway FILE, or set gateway.url"
             )))
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_damaged_archive_is_refused_with_one_remedy() {
+        let location = FileRange {
+            path: "given.vma".into(),
+            offset: 0,
+            bytes: 0,
+        };
+        let result =
+            GatewayArchive { location }.require_whole(std::io::empty(), &Interrupt::default());
+        let message = result.unwrap_err().to_string();
+        assert!(
+            message.starts_with("given.vma: a damaged archive (")
+                && message.ends_with("): copy it again"),
+            "{message}"
+        );
     }
 }
