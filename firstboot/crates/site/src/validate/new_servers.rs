@@ -39,11 +39,18 @@ pub(crate) fn check_for_new_servers(purpose: LoadPurpose, site: &Site, findings:
 
     if purpose == LoadPurpose::Installation {
         for (path, disk) in site.disk_filters() {
-            for (key, name) in ["path", "second_path"].iter().zip(disk.paths()) {
-                check(&format!("{path}.{key}"), name, values::installable_disk);
+            for (key, name) in [("path", &disk.path), ("second_path", &disk.second_path)] {
+                if let Some(name) = name {
+                    check(&format!("{path}.{key}"), name, values::installable_disk);
+                }
             }
-            for (key, serial) in ["serial", "second_serial"].iter().zip(disk.serials()) {
-                check(&format!("{path}.{key}"), serial, values::literal_serial);
+            for (key, serial) in [
+                ("serial", &disk.serial),
+                ("second_serial", &disk.second_serial),
+            ] {
+                if let Some(serial) = serial {
+                    check(&format!("{path}.{key}"), serial, values::literal_serial);
+                }
             }
         }
     }
@@ -155,6 +162,16 @@ mod tests {
                 (1, "nodes.machine.serial"),
                 "{findings:?}"
             );
+        }
+    }
+
+    #[test]
+    fn a_second_disk_without_a_first_is_reported_under_its_own_key() {
+        for (key, value) in [("second_path", "/dev/sda1"), ("second_serial", "S3Z1*")] {
+            let text = format!("{}disk.{key} = \"{value}\"\n", example());
+            for finding in from_text(&text).unwrap_err() {
+                assert_eq!(finding.key, format!("install.disk.{key}"));
+            }
         }
     }
 }
