@@ -222,7 +222,7 @@ pub(crate) fn switch_to_new_nics(
 
     let state = journal.state();
     let fresh = plan.content(INTERFACES_FILE).unwrap_or_default();
-    let present_nics = interfaces::bond_nics(fresh).unwrap_or_default();
+    let present_nics = interfaces::bond_nics(&fresh).unwrap_or_default();
     let before = state.macs().join(", ");
     let now = describe_nics(&facts, &present_nics);
     let identity = match &state.identity {
@@ -233,8 +233,8 @@ pub(crate) fn switch_to_new_nics(
     let unused = facts.nics.iter().filter(|nic| nic.unused_reason.is_some());
     let unused: Vec<&str> = unused.map(|nic| nic.name.as_str()).collect();
     let present = files::read_editable(&root.path(INTERFACES_FILE))?;
-    let text = present.map_or(fresh.to_owned(), |present| {
-        interfaces::replace_bond_nics(&present, fresh, &unused, all_new)
+    let text = present.map_or(fresh.clone(), |present| {
+        interfaces::replace_bond_nics(&present, &fresh, &unused, all_new)
     });
     NicRecord::refresh(root, site, &facts, false)?;
     for (path, names) in nic_names::name_files(network::of(root), &facts.nics)? {

@@ -96,10 +96,11 @@ impl IdentityPlan {
         })
     }
 
-    /// What the plan writes to the file at `path`, if anything.
-    pub(crate) fn content(&self, path: &str) -> Option<&str> {
+    /// What the plan writes to the file at `path`, if anything, as [`files::read_editable`] would
+    /// read it.
+    pub(crate) fn content(&self, path: &str) -> Option<String> {
         let (_, content) = self.files.iter().find(|(name, _)| *name == path)?;
-        std::str::from_utf8(content).ok()
+        Some(files::decode_lossless(content))
     }
 
     /// The steps that carry out the plan, in their order.
@@ -208,6 +209,7 @@ mod tests {
     use cias_state::agent::BootstrapDecision;
 
     use super::*;
+    use crate::identity::interfaces::bond_nics;
     use crate::identity::role::decide_role;
     use crate::identity::role::tests::{facts, with_decision};
 
@@ -332,6 +334,26 @@ mod tests {
                 "{path}: {content:?}"
             );
         }
+    }
+
+    #[test]
+    fn a_kept_network_file_in_another_encoding_still_shows_its_nics() {
+        let first = plan(PIN, &MACS);
+        let fresh = first.content(INTERFACES_FILE).unwrap();
+        let comment = files::decode_lossless(b"# M\xfcller\n");
+        let existing = ExistingFiles {
+            former_network: Some((format!("{comment}{fresh}"), first.identity.unwrap().address)),
+            ..ExistingFiles::default()
+        };
+
+        let site = example_with(PIN);
+        let facts = facts(&MACS, Some("LAB-1"));
+        let settled = decide_role(&site, &facts, with_decision(None), Vec::new).unwrap();
+        let stack = network::of(&Tree::from_text("/etc/\n").root());
+        let plan = IdentityPlan::new(&site, &facts, settled, &existing, stack).unwrap();
+        let kept = plan.content(INTERFACES_FILE).unwrap();
+        assert!(kept.contains(&comment), "{kept}");
+        assert_eq!(bond_nics(&kept).unwrap(), bond_nics(&fresh).unwrap());
     }
 
     #[test]
