@@ -221,7 +221,8 @@ impl AbsenceTracker {
     }
 }
 
-pub(crate) fn last_heard_as<'v>(view: &'v ElectorView, name: &str) -> Option<&'v ElectionPeer> {
+/// The peer with this `name`. After a reinstallation there may be several, and the last one counts.
+pub fn last_heard_as<'v>(view: &'v ElectorView, name: &str) -> Option<&'v ElectionPeer> {
     let peers = view.peers.values().filter(|peer| peer.status.name == name);
     peers.max_by_key(|peer| peer.last_heard)
 }

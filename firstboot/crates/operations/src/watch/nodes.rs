@@ -7,9 +7,9 @@ use std::time::Duration;
 use anyhow::Result;
 use cias_cluster::peers;
 use cias_cluster::voting::view::{ElectorView, FailoverReport, FencingCertainty};
-use cias_election::master::participant::ElectionPeer;
 use cias_failover::dead;
 use cias_guests::moves;
+use cias_guests::takeover::absence::last_heard_as;
 use cias_host::system::Sysroot;
 use cias_notify::event;
 use cias_platform::capabilities;
@@ -97,7 +97,7 @@ pub(super) fn check(pass: &WatchPass) -> Result<OperationReport> {
             continue;
         }
 
-        let last_heard = last_status_of(&view, name).map(|other| other.last_heard);
+        let last_heard = last_heard_as(&view, name).map(|other| other.last_heard);
         let known = outages_before
             .get(name)
             .copied()
@@ -128,14 +128,6 @@ pub(super) fn check(pass: &WatchPass) -> Result<OperationReport> {
     } else {
         done
     })
-}
-
-/// What the elector last heard from this node.
-fn last_status_of<'v>(view: &'v ElectorView, name: &str) -> Option<&'v ElectionPeer> {
-    view.peers
-        .values()
-        .filter(|other| other.status.name == name)
-        .max_by_key(|other| other.last_heard)
 }
 
 /// Restores or removes a node whose timeout has expired. If that is not allowed or fails, one mail
@@ -295,7 +287,7 @@ fn objection_to_removal(
             "several nodes were unreachable at once, as when a switch or a fuse fails",
         ),
         (
-            last_status_of(view, name).is_some_and(|other| other.status.is_leaving),
+            last_heard_as(view, name).is_some_and(|other| other.status.is_leaving),
             "it was shut down cleanly, and may be meant to come back",
         ),
         (
@@ -316,7 +308,7 @@ fn objection_to_removal(
         ),
         // A record of clean shutdowns would not do: a node without quorum cannot write one.
         (
-            last_status_of(view, name).is_none(),
+            last_heard_as(view, name).is_none(),
             "it was off before this Master started, and may have been shut down cleanly",
         ),
     ];

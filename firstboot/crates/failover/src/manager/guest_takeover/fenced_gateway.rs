@@ -11,6 +11,7 @@ use anyhow::{Context, Result, ensure};
 use cias_cluster::voting::view::ElectorView;
 use cias_guests::failover_context::{SECOND, lock};
 use cias_guests::moves::{self, MoveRecord, timeline_line};
+use cias_guests::takeover::absence::last_heard_as;
 use cias_guests::takeover::{site_maintenance, taken_from};
 use cias_guests::{Guest, GuestState, Intent, gateway, inventory};
 use cias_host::system::Sysroot;
@@ -107,7 +108,7 @@ impl GatewayWatch {
 fn restore(manager: &Arc<FailoverManager>, view: &ElectorView, id: u32, node: &str) -> Result<()> {
     let root = &manager.node.root;
     let guest = GuestConfig::read(root, &config::vm_config_file(node, id))?;
-    let peer = view.peers.values().find(|peer| peer.status.name == node);
+    let peer = last_heard_as(view, node);
     let was_running = match peer.and_then(|peer| peer.heartbeat.as_ref()) {
         Some((_, heartbeat)) => heartbeat.runs(id),
         None => guest.starts_at_boot,

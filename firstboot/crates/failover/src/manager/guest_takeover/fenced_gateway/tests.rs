@@ -1,9 +1,14 @@
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use cias_cluster::testing::voting::single_voter_view;
 use cias_cluster::voting::node::VotingNode;
 use cias_cluster::voting::view::{self, FailoverReport};
+use cias_election::founder::MachineId;
+use cias_election::master::guest_lease::Heartbeat;
+use cias_election::master::participant::ElectionPeer;
 use cias_election::master::state::ElectorPhase;
+use cias_election::master::wire::PeerStatus;
 use cias_guests::{GuestMove, MoveMethod};
 use cias_host::testing::{Tree, cluster};
 use cias_site::testing::example_with;
@@ -22,6 +27,7 @@ struct Master {
     tree: Tree,
     manager: Arc<FailoverManager>,
     watch: GatewayWatch,
+    peers: BTreeMap<MachineId, ElectionPeer>,
 }
 
 impl Master {
@@ -33,6 +39,7 @@ impl Master {
             tree,
             manager: FailoverManager::new(node, None, FailoverReport::default()),
             watch: GatewayWatch::default(),
+            peers: BTreeMap::new(),
         };
 
         master.set_online(0);
@@ -77,6 +84,7 @@ impl Master {
             view.fencing.heartbeat.has_lease = true;
             view::publish(&root, ELECTOR_VIEW_FILE, &view).unwrap();
             view.written_at = Duration::from_secs(second);
+            view.peers.clone_from(&self.peers);
             self.watch.poll(&self.manager, &view, 100).unwrap();
         }
         !moves::open(&root).unwrap().is_empty()
@@ -161,5 +169,33 @@ fn a_vm_100_that_is_not_the_recorded_gateway_is_an_ordinary_guest() {
         master.takes_during(0..60);
         master.set_resource("c", "started");
         assert!(!master.takes_during(60..300), "{record}");
+    }
+}
+
+#[test]
+fn of_two_servers_with_the_nodes_name_the_one_heard_last_tells_whether_the_gateway_ran() {
+    for was_running in [true, false] {
+        let mut master = Master::new("");
+        for (number, runs_gateway) in [(1, !was_running), (2, was_running)] {
+            let last_heard = Duration::from_secs(number.into());
+            let heartbeat = Heartbeat {
+                guests: runs_gateway.then_some(100).into_iter().collect(),
+                has_lease: true,
+                ..Heartbeat::default()
+            };
+            let peer = ElectionPeer {
+                status: PeerStatus {
+                    name: "b".to_owned(),
+                    ..PeerStatus::default()
+                },
+                last_heard,
+                heartbeat: Some((last_heard, heartbeat)),
+            };
+            master.peers.insert(MachineId([number; 16]), peer);
+        }
+
+        master.takes_during(100..160);
+        master.set_resource("c", "started");
+        assert_eq!(master.takes_during(160..300), was_running);
     }
 }
