@@ -20,6 +20,7 @@ pub mod ledger_store;
 pub mod lone_quorum;
 mod membership;
 pub mod membership_steps;
+pub mod migrations;
 pub mod mismatch;
 pub mod networks;
 pub mod nodes;

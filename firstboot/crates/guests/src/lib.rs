@@ -19,6 +19,7 @@ pub mod ha;
 pub mod hosting;
 pub mod inventory;
 pub mod local;
+mod migrations;
 pub mod moves;
 pub mod obstacles;
 pub mod outlook;

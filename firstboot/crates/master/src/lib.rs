@@ -11,6 +11,7 @@ pub mod firewall_rules;
 pub mod keepalived;
 pub mod keepalived_repair;
 pub mod management_files;
+mod migrations;
 pub mod role;
 pub mod services;
 pub mod step_down;

@@ -13,6 +13,7 @@ mod held;
 pub mod mail;
 mod mail_log;
 pub mod maincf;
+mod migrations;
 pub mod queue;
 pub mod relay;
 pub mod test_message;

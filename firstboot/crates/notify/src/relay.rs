@@ -4,8 +4,7 @@
 //! Only the settings that follow from `notify.relay*` and `notify.from` are compared and changed.
 //! Without these keys there is no such step.
 
-mod migrations;
-mod trust;
+pub(crate) mod trust;
 
 use std::cell::OnceCell;
 

@@ -5,8 +5,8 @@ use std::cell::OnceCell;
 use std::fmt;
 
 use anyhow::Result;
+use cias_cluster::migrations::undone_login_changes;
 use cias_cluster::site_file::fetch::{self, SiteUpdate};
-use cias_cluster::site_file::logins::LoginChanges;
 use cias_cluster::site_file::{self, PREVIOUS_SITE_FILE, changes};
 use cias_cluster::{enrol, last_cluster};
 use cias_host::outcome::ErrorClass;
@@ -17,7 +17,7 @@ use cias_state::step::{Step, StepFinding};
 use cias_storage::disks::DataDisks;
 use cias_storage::disks::barriers::WriteBarriersStep;
 
-use crate::new_defaults;
+use crate::migrations;
 
 const STEP_NAME: &str = "take the cluster's site file";
 
@@ -89,8 +89,8 @@ impl Step for TakeSiteFile {
     fn check(&self, system: &System) -> Result<StepFinding> {
         let root = &system.root;
         if last_cluster::read(root).is_none() || !site_file::is_behind(root, &self.node_name)? {
-            let mut finding = new_defaults::check(root)?;
-            let logins = LoginChanges::left_undone(root)?;
+            let mut finding = migrations::check_new_defaults(root)?;
+            let logins = undone_login_changes(root)?;
             finding.todo.extend(logins.describe());
             return Ok(finding);
         }
@@ -116,8 +116,8 @@ impl Step for TakeSiteFile {
         let is_behind = site_file::is_behind(root, &self.node_name)?;
         let Some(update) = self.update.get().filter(|_| is_behind) else {
             site_file::confirm(root, &self.node_name)?;
-            LoginChanges::left_undone(root)?.apply(root)?;
-            if new_defaults::take(system)? {
+            undone_login_changes(root)?.apply(root)?;
+            if migrations::take_new_defaults(system)? {
                 return Err(begin_again());
             }
             return Ok(Vec::new());
@@ -140,7 +140,7 @@ impl Step for TakeSiteFile {
         }
 
         // A run begins its stage again only once.
-        new_defaults::take(system)?;
+        migrations::take_new_defaults(system)?;
         Err(begin_again())
     }
 }

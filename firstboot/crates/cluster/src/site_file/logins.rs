@@ -10,7 +10,7 @@ use cias_host::system::Sysroot;
 use cias_platform::cluster::durability;
 use cias_site::{Site, installed};
 
-use super::{PREVIOUS_SITE_FILE, is_newcomer};
+use super::is_newcomer;
 use crate::root_keys::{self, describe_key};
 
 /// It has no `Debug`, because it holds a secret.
@@ -18,7 +18,7 @@ use crate::root_keys::{self, describe_key};
 pub struct LoginChanges {
     added_keys: Vec<String>,
     revoked_keys: Vec<String>,
-    password_hash: Option<String>,
+    pub(crate) password_hash: Option<String>,
 }
 
 impl LoginChanges {
@@ -43,24 +43,6 @@ impl LoginChanges {
             changes
                 .revoked_keys
                 .retain(|key| !root_keys::is_one_of(key, &kept));
-        }
-        Ok(changes)
-    }
-
-    /// Release 0.5.0 took a site file without setting its password. Root then still has the very
-    /// hash of the previous file, which a password that was set by hand never has.
-    pub fn left_undone(root: &Sysroot) -> Result<Self> {
-        let mut changes = Self::default();
-        let Some(previous) = root.try_read_text(PREVIOUS_SITE_FILE)? else {
-            return Ok(changes);
-        };
-        let shadow = root.try_read_text(SHADOW_FILE)?.unwrap_or_default();
-        if let Some(hash) = shadow::root_hash(&shadow)
-            && hash.starts_with('$')
-            && previous.contains(hash)
-        {
-            let wanted = installed::load(root)?.site.root_password_hash;
-            changes.password_hash = (wanted != hash).then_some(wanted);
         }
         Ok(changes)
     }

@@ -2,7 +2,6 @@
 //! (docs/concepts/failover.md#ha-resources). What the administrator has set up, changed or removed
 //! stays as it is.
 
-use std::collections::BTreeMap;
 use std::fs::File;
 
 use anyhow::Result;
@@ -10,7 +9,7 @@ use cias_host::files;
 use cias_host::system::{Sysroot, System};
 use cias_platform::cluster::{conf, ha_fencing};
 use cias_platform::guests::config::{self, GuestConfig};
-use cias_platform::guests::ha::{self, HaResource, StartAttempts};
+use cias_platform::guests::ha::{self, HaResource};
 use cias_platform::guests::ha_status::HaStatus;
 use cias_platform::guests::settings::GuestSettings;
 use cias_platform::guests::volume::VolumeRole;
@@ -21,8 +20,8 @@ use cias_site::Site;
 use cias_storage::backup::stop_mode::StopModeJobs;
 use nix::fcntl::Flock;
 
-use crate::gateway;
 use crate::outlook::{Obstacle, ObstacleKind};
+use crate::{gateway, migrations};
 
 /// With fewer votes, the loss of one node would make the others fence themselves.
 pub(crate) const MIN_VOTES: u32 = 3;
@@ -213,25 +212,7 @@ pub fn update(system: &System, site: &Site, own_name: &str) -> Result<()> {
         release_idle_watchdog(system)?;
     }
     forget_destroyed_guests(root)?;
-    lower_start_attempts(root, own_name, &resources)
-}
-
-/// Migrates the resources that releases up to 0.5.0 have added. Each node does this for its own
-/// guests, because one that is not upgraded yet needs the old attempts to outwait its storage.
-fn lower_start_attempts(
-    root: &Sysroot,
-    own_name: &str,
-    resources: &BTreeMap<u32, HaResource>,
-) -> Result<()> {
-    for kind in GuestKind::ALL {
-        for id in config::guests_of_node(root, own_name, kind)? {
-            let attempts = resources.get(&id).map(|it| it.start_attempts);
-            if attempts == Some(StartAttempts::OfEarlierRelease) {
-                ha::lower_start_attempts(root, id)?;
-            }
-        }
-    }
-    Ok(())
+    migrations::lower_start_attempts(root, own_name, &resources)
 }
 
 /// The words that tell a guest from an earlier one with its id: its UUID, or else its MAC addresses.
@@ -364,7 +345,7 @@ mod tests {
                 is_ours,
                 is_ignored: false,
                 is_to_run: true,
-                start_attempts: StartAttempts::Ours,
+                start_attempts: ha::StartAttempts::Ours,
             })
         };
         for (what, guest, wanted) in [

@@ -1,7 +1,6 @@
 //! The step *keep the Master's addresses with keepalived*. It configures and starts keepalived, or
 //! stops it if the node has priority 0 or packages that differ from the cluster's.
 
-use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::sync::{Mutex, PoisonError};
 
@@ -28,13 +27,14 @@ use super::service::{
 };
 use super::suspension::{self, RESTART_MARKER};
 use super::{BRIDGE, hidden_vip};
+use crate::migrations;
 
 /// Where a configuration that is not ours is moved to.
 const FOREIGN_CONF_BACKUP: &str = "/etc/keepalived/keepalived.conf.before";
 
 /// The directory with the site's secrets. keepalived needs no access to it: the scripts that it
 /// runs without root privileges read [`runtime::RUN_DIR`].
-const SECRETS_DIR: &str = "/etc/cias";
+pub(crate) const SECRETS_DIR: &str = "/etc/cias";
 
 /// This file exists from `cias switch` to this node until `cias release`.
 pub const MANUAL_SWITCH_MARKER: &str = "/var/lib/cias/switched";
@@ -280,7 +280,7 @@ impl ConfigureKeepalived {
     fn outdated_manual_config(&self, root: &Sysroot) -> Result<Option<String>> {
         let text = self.render_config(root, VrrpMode::Manual)?;
         let path = root.path(MANUAL_SWITCH_CONF);
-        // An earlier release wrote other comments, which must not count as an administrator's edit.
+        // Other comments must not count as an administrator's edit.
         if let Some(existing) = files::read_editable(&path)?
             && parse(&existing) == parse(&text)
             && is_secret(&path, &existing)
@@ -380,12 +380,6 @@ fn is_secret(path: &Path, text: &str) -> bool {
     files::has_content(path, files::encode_lossless(text), 0o600)
 }
 
-/// Whether others than root can access [`SECRETS_DIR`], as earlier releases allowed.
-fn are_secrets_exposed(root: &Sysroot) -> bool {
-    std::fs::metadata(root.path(SECRETS_DIR))
-        .is_ok_and(|found| found.permissions().mode() & 0o077 != 0)
-}
-
 impl Step for ConfigureKeepalived {
     fn name(&self) -> &'static str {
         "keep the Master's addresses with keepalived"
@@ -393,7 +387,7 @@ impl Step for ConfigureKeepalived {
 
     fn check(&self, system: &System) -> Result<StepFinding> {
         let mut finding = self.check_keepalived(system)?;
-        if are_secrets_exposed(&system.root) {
+        if migrations::are_secrets_exposed(&system.root) {
             finding.todo.push(format!(
                 "close {SECRETS_DIR}, where the site's secrets are, to everybody but root"
             ));
@@ -403,9 +397,7 @@ impl Step for ConfigureKeepalived {
 
     fn apply(&self, system: &System) -> Result<Vec<String>> {
         let root = &system.root;
-        if are_secrets_exposed(root) {
-            files::create_dir(&root.path(SECRETS_DIR), 0o700)?;
-        }
+        migrations::close_secrets_dir(root)?;
         if !root.exists(KEEPALIVED_PROGRAM) {
             return Ok(Vec::new());
         }

@@ -4,8 +4,7 @@ use std::net::Ipv4Addr;
 
 use cias_host::system::{Sysroot, System};
 
-use super::migrations;
-use crate::maincf;
+use crate::{maincf, migrations};
 
 pub(super) const SECURITY_LEVEL: &str = "smtp_tls_security_level";
 const AUTHORITIES_SETTING: &str = "smtp_tls_CAfile";
@@ -17,7 +16,7 @@ const SITE_FINGERPRINT_REFERENCE: &str = "$cias_relay_fingerprint";
 const SYSTEM_AUTHORITIES: &str = "/etc/ssl/certs/ca-certificates.crt";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum RelayTrust {
+pub(crate) enum RelayTrust {
     /// An authority must vouch for the relay's name.
     Authorities,
     /// `notify.relay_fingerprint`.
@@ -90,7 +89,7 @@ impl RelayTrust {
 
 /// The administrator's file of authorities, or the system's. postfix turns TLS off altogether if the
 /// file that it is given is missing.
-pub(super) fn authorities(root: &Sysroot, main_cf: &str) -> Option<String> {
+pub(crate) fn authorities(root: &Sysroot, main_cf: &str) -> Option<String> {
     let own = maincf::value(main_cf, AUTHORITIES_SETTING).filter(|file| !file.is_empty());
     own.or_else(|| {
         root.exists(SYSTEM_AUTHORITIES)

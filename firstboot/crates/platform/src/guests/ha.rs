@@ -196,7 +196,7 @@ pub fn replace_state(root: &Sysroot, id: u32, old: &[&str], new: &str) -> Result
     change_resource(root, id, is_old, &[("state", new)])
 }
 
-/// Gives the resource `id` this release's [`START_ATTEMPTS`], if it still has those of 0.5.0.
+/// Gives the resource `id` [`START_ATTEMPTS`], if it still has [`EARLIER_START_ATTEMPTS`].
 pub fn lower_start_attempts(root: &Sysroot, id: u32) -> Result<bool> {
     let is_old = |it: &Storage| StartAttempts::of(it) == StartAttempts::OfEarlierRelease;
     let changes = [("comment", OWN_COMMENT), ("max_restart", START_ATTEMPTS)];

@@ -5,6 +5,7 @@ use cias_platform::pmxcfs::{self, AUTHORIZED_KEYS};
 use cias_site::testing::example;
 
 use super::*;
+use crate::migrations::undone_login_changes;
 use crate::peers::{self, ClusterPeer, NodeSshKeys};
 use crate::root_keys::ROOT_AUTHORIZED_KEYS;
 use crate::site_file;
@@ -120,10 +121,7 @@ fn a_password_changes_only_with_the_sites_hash_and_keeps_its_lock() {
     let root = tree.root();
     put_password(&root, "$6$by$hand");
     take(&root, &site_text(&[key(1)], "a"));
-    LoginChanges::left_undone(&root)
-        .unwrap()
-        .apply(&root)
-        .unwrap();
+    undone_login_changes(&root).unwrap().apply(&root).unwrap();
     assert_eq!(password(&root), "$6$by$hand");
 
     take(&root, &site_text(&[], "b"));
@@ -140,15 +138,9 @@ fn the_password_of_a_file_that_the_last_release_took_is_set_once() {
     let root = tree.root();
     site_file::replace(&root, &site_text(&[], "b")).unwrap();
 
-    LoginChanges::left_undone(&root)
-        .unwrap()
-        .apply(&root)
-        .unwrap();
+    undone_login_changes(&root).unwrap().apply(&root).unwrap();
     assert_eq!(password(&root), hash("b"));
-    assert_eq!(
-        LoginChanges::left_undone(&root).unwrap().describe(),
-        [""; 0]
-    );
+    assert_eq!(undone_login_changes(&root).unwrap().describe(), [""; 0]);
 }
 
 #[test]

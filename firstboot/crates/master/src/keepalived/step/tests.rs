@@ -1,6 +1,7 @@
 //! The step on a fake node, whose keepalived is only a PID in a file.
 
 use std::fs;
+use std::os::unix::fs::PermissionsExt;
 
 use cias_cluster::voting::view;
 use cias_host::testing::Tree;

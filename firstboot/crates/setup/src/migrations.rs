@@ -41,7 +41,7 @@ fn describe(change: &ChangedDefault) -> String {
     format!("{} = {} (was {})", change.key, change.new, change.former)
 }
 
-pub(crate) fn check(root: &Sysroot) -> Result<StepFinding> {
+pub(crate) fn check_new_defaults(root: &Sysroot) -> Result<StepFinding> {
     let Some((_, changes)) = find_due(root)? else {
         return Ok(StepFinding::done());
     };
@@ -53,7 +53,7 @@ pub(crate) fn check(root: &Sysroot) -> Result<StepFinding> {
 }
 
 /// Returns whether the site file has changed. Only the Master sends the message.
-pub(crate) fn take(system: &System) -> Result<bool> {
+pub(crate) fn take_new_defaults(system: &System) -> Result<bool> {
     let root = &system.root;
     let Some((text, changes)) = find_due(root)? else {
         return Ok(false);

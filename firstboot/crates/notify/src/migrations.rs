@@ -8,12 +8,12 @@ use anyhow::{Context, Result};
 use cias_host::runner::Command;
 use cias_host::system::System;
 
-use super::trust::{RelayTrust, authorities};
+use crate::relay::trust::{RelayTrust, authorities};
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Begins TLS with the relay, and sends nothing else.
-pub(super) fn probe_relay(
+pub(crate) fn probe_relay(
     system: &System,
     main_cf: &str,
     host: &str,
