@@ -151,7 +151,7 @@ impl Site {
     }
 
     /// The identity of a pinned founder: what its entry leaves open follows from `network.founder`.
-    /// Releases up to 0.2.0 gave it to an elected founder too.
+    /// An elected founder whose journal holds this identity keeps it.
     pub fn pinned_founder_identity(&self, machine: Option<&MachineEntry>) -> NodeIdentity {
         if let Some(identity) = self.founder_identity_in_range(machine) {
             return identity;

@@ -246,8 +246,8 @@ impl JoinClusterStep {
     }
 
     /// After an interrupted join the Master may be removing this node just as it comes online. A
-    /// node that has recorded its membership never joins again, so it first waits for the ledger. A
-    /// Master of an earlier release confirms no such join; then a lasting quorum must do.
+    /// node that has recorded its membership never joins again, so it first waits for the ledger. If
+    /// the Master confirms no such join, a lasting quorum must do.
     fn wait_for_confirmation(&self, system: &System) -> Result<()> {
         let root = &system.root;
         let is_offered = || {

@@ -90,8 +90,7 @@ pub fn published(root: &Sysroot, name: &str) -> Option<PackageMismatch> {
 
 /// Compares this node's packages with those of the Master `name` at `address`.
 ///
-/// The question is a plain shell command, because a Master of an earlier release publishes nothing
-/// about its packages.
+/// The question is a plain shell command, so that it does not depend on the Master's version of CIAS.
 pub fn compare_with_master(
     system: &System,
     name: &str,

@@ -1,8 +1,7 @@
 //! The cluster has one site file: that of its nodes, the Master's first. A server that has just
 //! joined, and a node that was off during `cias site apply`, are *behind* until they have fetched it.
 //!
-//! `/etc/pve` holds no copy of the file, because an edit by hand or a command of an earlier release
-//! would outdate it.
+//! `/etc/pve` holds no copy of the file, because an edit by hand would outdate it.
 
 pub mod changes;
 pub mod fetch;

@@ -10,7 +10,8 @@ pub type Term = u64;
 /// The term of requests and answers that bind nobody: pre-votes, and the answers to heartbeats.
 /// Real terms begin at 1.
 ///
-/// These reuse the existing messages, because earlier releases must be able to read every frame.
+/// These reuse the existing messages, because every node must be able to read every frame
+/// during an upgrade.
 pub const NO_TERM: Term = 0;
 
 /// A node's last vote. It is kept on disk, because a voter that forgot it would let a former Master

@@ -208,7 +208,7 @@ impl HaRestarter {
 }
 
 /// Forgets the restarts that have missed their deadline, once `report` has the guests that stay down.
-/// That of a `disabled` guest ends at once: release 0.4.0 set that state, but so may an administrator.
+/// That of a `disabled` guest ends at once: an administrator may have set that state.
 fn abandon_overdue_restarts(
     root: &Sysroot,
     report: impl FnOnce(&[u32]) -> Result<()>,

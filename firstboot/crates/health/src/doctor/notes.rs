@@ -55,7 +55,7 @@ fn unprotected_writes(root: &Sysroot, pace: Pace) -> Vec<String> {
         .collect()
 }
 
-/// The `MooseFS` of an earlier release is a finding instead, because `cias upgrade` can replace it.
+/// An outdated `MooseFS` from CIAS is a finding instead, because `cias upgrade` can replace it.
 fn own_moosefs(origin: &MooseFsOrigin) -> Option<String> {
     let MooseFsOrigin::Own(version) = origin else {
         return None;

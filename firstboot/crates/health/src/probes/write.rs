@@ -39,7 +39,7 @@ impl Check for SyncedWrite {
             bail!("{}", reason.as_deref().unwrap_or("it is not mounted"));
         }
 
-        // A probe would make a mount of an earlier release look busy.
+        // A probe would make a mount that is to be replaced look busy.
         let awaits_remount = old_mount::has_known_faults(root) && old_mount::can_be_replaced(root);
         if node.is_setting_up || awaits_remount {
             return not_tried("this node is being set up");

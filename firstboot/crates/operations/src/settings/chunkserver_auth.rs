@@ -34,7 +34,7 @@ pub fn run(
         )));
     }
 
-    // Turning it off must work while a node is down or has an earlier release: it may be the one
+    // Turning it off must work while a node is down or has another version: it may be the one
     // that is locked out.
     let mut nodes = local_node.refresh_peers()?;
     if is_required {

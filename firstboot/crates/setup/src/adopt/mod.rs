@@ -130,6 +130,9 @@ fn confirm_and_begin(
 
 /// Each phase of the setup takes the journal's lock anew, and in between the agent may take it for a
 /// `cias run`. Then this waits for that run, and repeats `work`, which skips what is done.
+///
+/// Some phases are child processes, whose exit code is the same for every reason to wait. So the
+/// lock is recognised by its path in the error.
 fn repeat_while_locked_out(system: &System, mut work: impl FnMut() -> Result<()>) -> Result<()> {
     loop {
         match work() {

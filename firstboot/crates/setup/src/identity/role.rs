@@ -50,7 +50,7 @@ pub(crate) fn decide_role(
     let entry = site.matching_entry(&hardware)?;
     let is_pinned = site.is_founder(&hardware);
 
-    // A founder that was elected under an earlier release keeps the name of that time.
+    // An elected founder keeps the identity that it has recorded.
     let pinned_identity = site.pinned_founder_identity(entry);
     let founder = if bootstrap.founder_identity == Some(&pinned_identity) {
         SettledRole::Founder(pinned_identity)

@@ -200,7 +200,7 @@ pub(crate) fn is_diskless(root: &Sysroot) -> Result<bool> {
     root.try_exists(storage::DISKLESS_MARKER)
 }
 
-/// Gives a cluster of an earlier release its records. Call this before `site` is replaced, or that
+/// Creates the records that the cluster lacks. Call this before `site` is replaced, or that
 /// change would look like an administrator's edit.
 pub fn create_records(root: &Sysroot, site: &Site) -> Result<()> {
     pmxcfs::require_mounted(root)?;

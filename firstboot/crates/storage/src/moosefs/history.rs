@@ -146,10 +146,10 @@ pub struct MetadataSummary {
     /// That server has ended, and its log has every change.
     pub is_complete: bool,
     /// That server saved this version when it stopped. Its log may end earlier, because the process
-    /// that writes it is killed first. Earlier releases do not send this.
+    /// that writes it is killed first.
     #[serde(default)]
     pub is_final: bool,
-    /// The Unix time of the last change; 0 if no log has it, or if an earlier release sent this.
+    /// The Unix time of the last change; 0 if no log has it, or the sender does not say.
     #[serde(default)]
     pub changed_at: u64,
 }

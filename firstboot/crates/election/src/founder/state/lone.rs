@@ -30,8 +30,8 @@ impl FounderElection {
 
     /// A living node of the cluster to which this server should give way, if it is a lone Master.
     ///
-    /// Of two lone Masters the lower-ranking one gives way. If that stays, it is in use or of an
-    /// earlier release, and the other one gives way.
+    /// Of two lone Masters the lower-ranking one gives way. If that stays, it cannot give way,
+    /// as when it is in use, and the other one does.
     pub fn node_of_prevailing_cluster(&self, now: Duration) -> Option<MachineId> {
         if self.phase != DiscoveryPhase::Serving {
             return None;
@@ -41,7 +41,7 @@ impl FounderElection {
             return Some(member);
         }
 
-        // Members of earlier releases give a Master no proof, so that of their own Master counts.
+        // Members may give a Master no proof, so that of their own Master counts.
         let (master, since) = lone.other_master?;
         let prevails = self.foreign_member(now).is_some()
             || master.sort_key() > self.rank().sort_key()

@@ -75,8 +75,8 @@ impl FounderElection {
             return timing.listen;
         }
 
-        // Members of earlier releases object to no claim, so listening and claim together must span
-        // their periodic frames.
+        // A member's objection to the claim may not come, so listening and claim together must span
+        // its periodic frames.
         let for_members = (timing.settled_interval * 2).saturating_sub(timing.claim);
         let for_master = timing.fast_interval * 2;
         for_members.max(for_master)

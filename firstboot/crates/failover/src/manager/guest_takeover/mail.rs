@@ -165,7 +165,7 @@ fn prune_open_moves(
         let owner = record.owner(root)?;
         let is_settled = owner.as_deref().is_none_or(is_up);
         match next_step(root, &record)? {
-            // An earlier release ends no command's move, and must not start the guest after an upgrade.
+            // The guest runs already. If the move stayed open, it could start the guest again later.
             Some((node, MoveStep::Start))
                 if record.is_commanded && runs_on(node, record.planned.id) =>
             {

@@ -35,7 +35,7 @@ fn measure_all(root: &Sysroot, faults: &[DiskFault]) -> Result<Vec<Disk>> {
     for point in disks::data_mount_points(root)? {
         let mount = mount_at(&mounts, &point);
         if mount.is_some() || !is_booting {
-            // A disk that is out of service counts as missing: earlier releases know no other state.
+            // A disk that is out of service counts as missing: the report has no other state for it.
             let is_in_service = faults.iter().all(|fault| fault.mount_point != point);
             let mount = mount.filter(|mount| is_in_service || mount.is_read_only);
             found.push(measure(root, &point, mount));
