@@ -101,9 +101,14 @@ fn copy_stock_iso(
     let source = stock_iso.image.source();
     let mut phase = Progress::new().start_phase("copy", stock_iso.image.size());
     let mut stream = StoredBytes::all_of(source.as_ref());
-    let target = &workdir.image_file;
-    let sha256 = copy::copy_and_hash(&mut stream, target, |_| (), interrupt, &mut phase)
-        .context("writing the stock ISO")?;
+    let sha256 = copy::copy_and_hash(
+        &mut stream,
+        &workdir.image_file,
+        |_| (),
+        interrupt,
+        &mut phase,
+    )
+    .context("writing the stock ISO")?;
     phase.finish();
     stock_iso.require_recorded_sha256(&sha256)?;
     Ok(sha256)

@@ -63,8 +63,10 @@ pub(crate) struct BootLabel {
 impl BootLabel {
     /// The kernel arguments, except those that name initrds.
     pub(crate) fn args_without_initrds(&self) -> impl Iterator<Item = &str> {
-        let args = self.append.iter().flat_map(|text| text.split_whitespace());
-        args.filter(|arg| !arg.starts_with("initrd="))
+        self.append
+            .iter()
+            .flat_map(|text| text.split_whitespace())
+            .filter(|arg| !arg.starts_with("initrd="))
     }
 
     /// The initrd files, from the setting or from the kernel arguments.
@@ -139,8 +141,12 @@ impl BootMenu {
 
     /// The names of all labels, with commas between them.
     pub(crate) fn label_names(&self) -> String {
-        let names = self.labels.iter().map(|label| label.name.as_str());
-        names.collect::<Vec<_>>().join(", ")
+        let names: Vec<_> = self
+            .labels
+            .iter()
+            .map(|label| label.name.as_str())
+            .collect();
+        names.join(", ")
     }
 
     /// The label that starts the normal stock installation: the default one, or `linux`.

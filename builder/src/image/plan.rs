@@ -147,11 +147,13 @@ pub(crate) fn find_boot_files(image: &IsoImage) -> Result<BootFiles> {
         ))
     };
 
-    if image.volume().boot.is_none() {
-        return Err(refuse("the image has no boot catalog".into()));
-    }
-    let loader = image
-        .boot_images()
+    let catalog = image
+        .volume()
+        .boot
+        .as_ref()
+        .ok_or_else(|| refuse("the image has no boot catalog".into()))?;
+    let loader = catalog
+        .images
         .iter()
         .filter(|boot| boot.platform == 0 && boot.bootable && boot.media == 0)
         .find_map(|boot| image.file_at_block(boot.block))
@@ -287,7 +289,9 @@ pub(crate) fn overwritten_ranges(image: &IsoImage) -> Result<Vec<ByteRange>> {
         offset: 0,
         bytes: REWRITTEN_HEAD_BYTES,
     };
-    let mut ranges = vec![head, tail];
-    ranges.retain(|range| range.bytes > 0);
-    Ok(ranges)
+    Ok(if tail.bytes == 0 {
+        vec![head]
+    } else {
+        vec![head, tail]
+    })
 }

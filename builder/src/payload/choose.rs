@@ -59,8 +59,11 @@ pub(crate) fn choose_packages(
         make_readable_for_dpkg(given, rules, knows_all_triggers, interrupt)?;
     for deb in ours {
         let contents = read_trusted_contents(rules, deb.name(), || deb.reader())?;
-        let candidate = PackageCandidate::added(PackageOrigin::Builder, deb, contents);
-        candidates.push(candidate);
+        candidates.push(PackageCandidate::added(
+            PackageOrigin::Builder,
+            deb,
+            contents,
+        ));
     }
 
     for package in stock {

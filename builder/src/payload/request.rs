@@ -51,9 +51,9 @@ type Validated = Result<String, String>;
 pub fn load(path: &Path, command: &str) -> Result<PackageRequest> {
     let directory = path.parent().unwrap_or(Path::new(""));
     let remedy = "a package list as `cias-builder packages init` makes it";
-    let command = format!("{command} {}", quote::path(path));
+    let rerun = format!("{command} {}", quote::path(path));
     document::validate_file(path, remedy, |root| read_request(root, directory))?
-        .map_err(|findings| document::findings_error(path, &command, &findings))
+        .map_err(|findings| document::findings_error(path, &rerun, &findings))
 }
 
 fn read_request(root: &TableReader<'_, '_>, directory: &Path) -> PackageRequest {

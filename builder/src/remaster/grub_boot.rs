@@ -35,12 +35,10 @@ pub(crate) fn uefi_image_path(image: &IsoImage) -> Result<&str> {
 
 /// The file that a firmware starts from a DVD, and its first block.
 fn boot_image<'a>(image: &'a IsoImage, firmware: u8, name: &str) -> Result<(&'a IsoEntry, u32)> {
-    ensure!(
-        image.volume().boot.is_some(),
-        "the image has no boot catalog"
-    );
-    image
-        .boot_images()
+    let catalog = image.volume().boot.as_ref();
+    let catalog = catalog.context("the image has no boot catalog")?;
+    catalog
+        .images
         .iter()
         .filter(|boot| boot.platform == firmware && boot.bootable)
         .find_map(|boot| Some((image.file_at_block(boot.block)?, boot.block)))

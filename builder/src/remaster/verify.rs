@@ -243,8 +243,11 @@ pub(crate) fn require_boot_info_table(image: &IsoImage, boot: &BootFiles) -> Res
 }
 
 fn first_block(entry: &IsoEntry) -> Result<u32> {
-    let block = entry.extents.first().map(|extent| extent.block);
-    block.with_context(|| format!("{} is empty", entry.path))
+    Ok(entry
+        .extents
+        .first()
+        .with_context(|| format!("{} is empty", entry.path))?
+        .block)
 }
 
 /// The boot information table that a loader at `block` must have: the block of the volume

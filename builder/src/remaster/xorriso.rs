@@ -187,9 +187,18 @@ fn command_script(plan: &BuildPlan, directories: &[String], stage: &str) -> Stri
     for (index, added) in plan.added.iter().enumerate() {
         command(&["-map", &format!("{stage}/{index}"), &added.path]);
     }
-    let find_added = ["-find", "/", "-type", "f", "-pending_data"];
     for (verb, value) in [("chown", "0"), ("chgrp", "0"), ("chmod", "0644")] {
-        command(&[&find_added[..], &["-exec", verb, value, "--"]].concat());
+        command(&[
+            "-find",
+            "/",
+            "-type",
+            "f",
+            "-pending_data",
+            "-exec",
+            verb,
+            value,
+            "--",
+        ]);
     }
 
     for added in plan.added.iter().filter(|added| added.mode != 0o644) {
@@ -214,12 +223,14 @@ pub(crate) fn apply_plan(
     image: &Path,
     stage: &Path,
 ) -> Result<()> {
-    let mut boot_code = None;
-    if let Some(code) = UsbBoot::of(source)?.code_to_add() {
-        let path = stage.join(BOOT_CODE_FILE);
-        write_staged_file(&path, code, dates)?;
-        boot_code = Some(plain_text(&path)?);
-    }
+    let boot_code = match UsbBoot::of(source)?.code_to_add() {
+        Some(code) => {
+            let path = stage.join(BOOT_CODE_FILE);
+            write_staged_file(&path, code, dates)?;
+            Some(plain_text(&path)?)
+        }
+        None => None,
+    };
 
     let args = arguments(
         source,

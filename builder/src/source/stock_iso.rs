@@ -44,36 +44,36 @@ pub(crate) struct StockIso {
 impl StockIso {
     pub(crate) fn open(path: &Path) -> Result<Self> {
         let image = IsoImage::open(path)?;
-        let mut iso = Self {
-            path: path.to_owned(),
-            file: image.source(),
-            image,
-            recorded_sha256: None,
-            is_confirmed: false,
-            inherited_debs: Vec::new(),
-            inherited_kernel_args: Vec::new(),
-            inherited_gateway: None,
-        };
-        if iso.image.get(manifest::MANIFEST_PATH).is_some() {
-            iso.extract_from_built()
-                .with_context(|| format!("taking the stock ISO out of {}", path.display()))?;
+        let path = path.to_owned();
+        let file = image.source();
+
+        if image.get(manifest::MANIFEST_PATH).is_none() {
+            return Ok(Self {
+                image,
+                recorded_sha256: None,
+                is_confirmed: false,
+                inherited_debs: Vec::new(),
+                inherited_kernel_args: Vec::new(),
+                inherited_gateway: None,
+                path,
+                file,
+            });
         }
-        Ok(iso)
-    }
 
-    /// Replaces `image`, which is a built one, with the stock ISO in it.
-    fn extract_from_built(&mut self) -> Result<()> {
-        let built = &self.image;
-        let manifest = Manifest::read(built)?;
-        let stock = IsoImage::from_source(Box::new(StockView::inside(built, &manifest)?))?;
-
-        self.inherited_debs = read_user_debs(built, &stock)?;
-        self.inherited_gateway = GatewayArchive::on_iso(built, &self.path);
-        self.is_confirmed = manifest.has_confirmed_source();
-        self.recorded_sha256 = Some(manifest.source.sha256);
-        self.inherited_kernel_args = manifest.kernel_args;
-        self.image = stock;
-        Ok(())
+        let extracting = || format!("taking the stock ISO out of {}", path.display());
+        let (stock, manifest) = extract_stock_image(&image).with_context(extracting)?;
+        let added = read_user_debs(&image, &stock).with_context(extracting)?;
+        let gateway = GatewayArchive::on_iso(&image, &path);
+        Ok(Self {
+            image: stock,
+            is_confirmed: manifest.has_confirmed_source(),
+            recorded_sha256: Some(manifest.source.sha256),
+            inherited_debs: added,
+            inherited_kernel_args: manifest.kernel_args,
+            inherited_gateway: gateway,
+            path,
+            file,
+        })
     }
 
     /// Length of the file or drive that was opened.
@@ -97,8 +97,11 @@ impl StockIso {
     /// Refuses an image that was taken out of a built one and whose SHA-256 has changed since that
     /// build.
     pub(crate) fn require_recorded_sha256(&self, sha256: &str) -> Result<()> {
-        let recorded = self.recorded_sha256.as_ref();
-        if recorded.is_none_or(|wanted| wanted == sha256) {
+        if self
+            .recorded_sha256
+            .as_ref()
+            .is_none_or(|wanted| wanted == sha256)
+        {
             return Ok(());
         }
 
@@ -133,6 +136,12 @@ impl StockIso {
             "{shown} had {before} bytes and now has {now}; let whatever writes it finish"
         )))
     }
+}
+
+fn extract_stock_image(image: &IsoImage) -> Result<(IsoImage, Manifest)> {
+    let manifest = Manifest::read(image)?;
+    let stock_view = StockView::inside(image, &manifest)?;
+    Ok((IsoImage::from_source(Box::new(stock_view))?, manifest))
 }
 
 /// The packages on `built` that are neither stock packages nor our own.

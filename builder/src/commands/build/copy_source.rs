@@ -40,7 +40,11 @@ impl CopyJob<'_> {
     /// After a reflink, hashing is all that takes time. So the build goes on with the expected
     /// hash, and the caller must check it in another thread with [`Self::hash_stock_iso_in_copy`].
     pub(crate) fn assumed_sha256(&self) -> Option<&str> {
-        self.args.sha256.as_deref().filter(|_| self.is_reflink)
+        if self.is_reflink {
+            self.args.sha256.as_deref()
+        } else {
+            None
+        }
     }
 
     /// Copies the ISO unless that was done by reflink. Refuses one that is damaged or has another

@@ -149,9 +149,11 @@ fn checked_gateway_file(archive: GatewayArchive, interrupt: &Interrupt) -> Resul
     let path = archive.path_on_iso()?;
     let sha256 = archive.hash_and_test(interrupt)?;
     Ok(AddedFile {
+        path,
+        mode: 0o600,
         sha256: sha256.into(),
         on_disk: Some(archive.location),
-        ..AddedFile::new(&path, 0o600, Vec::new())
+        ..AddedFile::default()
     })
 }
 

@@ -221,7 +221,9 @@ impl BuildSteps<'_> {
         let boot = &self.inputs.probed.boot_files;
         let family = self.inputs.probed.family;
         verify::verify_built_iso(stock, &built, plan, boot, self.interrupt, &mut phase)
-            .and_then(|()| family.require_bootable(stock, &built, boot))
+            .context(READING_BACK)?;
+        family
+            .require_bootable(stock, &built, boot)
             .context(READING_BACK)?;
         phase.finish();
 

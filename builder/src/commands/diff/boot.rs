@@ -3,7 +3,7 @@
 use anyhow::Result;
 
 use super::{ValueChange, changed_values};
-use crate::formats::iso9660::{BLOCK_BYTES, IsoImage, le32};
+use crate::formats::iso9660::{BLOCK_BYTES, IsoImage};
 use crate::io::copy;
 
 /// The length of the boot code in the first sector. Block numbers follow it.
@@ -68,11 +68,17 @@ fn boot_properties(image: &IsoImage, has_drive: bool) -> Result<Vec<(String, Str
     let entries = sector[PARTITION_TABLE_OFFSET..].chunks(PARTITION_ENTRY_BYTES);
     for (index, entry) in entries.take(4).enumerate() {
         if entry[4] != 0 {
-            let start = le32(entry, 8).unwrap_or_default();
-            let length = le32(entry, 12).unwrap_or_default();
+            let start = little_endian(&entry[8..12]);
+            let length = little_endian(&entry[12..16]);
             let value = format!("{length} sectors from {start} on, type {:02x}", entry[4]);
             properties.push((format!("partition {}", index + 1), value));
         }
     }
     Ok(properties)
+}
+
+/// The number in at most eight `bytes`, of which the first is the least significant.
+fn little_endian(bytes: &[u8]) -> u64 {
+    let append = |number: u64, byte: &u8| number << 8 | u64::from(*byte);
+    bytes.iter().rev().fold(0, append)
 }

@@ -17,8 +17,12 @@ fn summary(machine: &ServerForecast) -> Vec<String> {
     let what = match (&machine.refusal, &machine.system) {
         (None, Some(system)) => {
             let data = machine.data.iter().filter(|disk| disk.is_used()).count();
-            let bonded = machine.nics.iter().filter(|port| port.unused.is_none());
-            let names: Vec<&str> = bonded.map(|port| port.name.as_str()).collect();
+            let names: Vec<&str> = machine
+                .nics
+                .iter()
+                .filter(|port| port.unused.is_none())
+                .map(|port| port.name.as_str())
+                .collect();
             let disks = if data == 1 { "disk" } else { "disks" };
             let mirror = machine
                 .second_system

@@ -125,8 +125,11 @@ impl DebianSystem {
     /// are loaded.
     pub(crate) fn boot_modules(&self) -> Result<Vec<String>> {
         let mut names = Vec::new();
-        let listing = || format!("listing {}", self.0.display());
-        for entry in self.0.read_dir().with_context(listing)? {
+        for entry in self
+            .0
+            .read_dir()
+            .with_context(|| format!("listing {}", self.0.display()))?
+        {
             let name = PathBuf::from(entry?.file_name());
             if name.extension().is_some_and(|ending| ending == "ko") {
                 names.push(name.display().to_string());
@@ -191,10 +194,13 @@ fn install(runner: &dyn Runner, directory: &Path, sources: Option<&Path>) -> Res
     let pack =
         "exec tar2sqfs --quiet --no-xattr --compressor zstd --comp-extra level=7 \"$1\" <\"$2\"";
     let call = Command::new("sh").args(["-c", pack, "sh", &shown(&root), &shown(&tar)]);
-    let call = call
-        .env("SOURCE_DATE_EPOCH", SOURCE_DATE_EPOCH)
-        .timeout(INSTALL_TIMEOUT);
-    runner.run(&call).context("packing the root file system")?;
+    runner
+        .run(
+            &call
+                .env("SOURCE_DATE_EPOCH", SOURCE_DATE_EPOCH)
+                .timeout(INSTALL_TIMEOUT),
+        )
+        .context("packing the root file system")?;
     File::open(&root)?.sync_all()?;
     files::remove(&tar)
 }

@@ -300,11 +300,10 @@ fn resolve_system_disk(
 ) -> Result<(SystemFilesystem, SystemDiskRule)> {
     let version = target.family.platform().site_version();
     let filesystem = if version == ProxmoxVersion::Pve9 {
-        let parse = |text: &str| disk::parse_filesystem(text, version);
         questions.answer(
             &disk::FILESYSTEM_QUESTION,
             args.filesystem.as_deref(),
-            parse,
+            |text| disk::parse_filesystem(text, version),
         )?
     } else {
         SystemFilesystem::Ext4
@@ -418,16 +417,25 @@ fn validate_options(args: &InitArgs, target: &SiteTarget) -> Result<()> {
 
 /// The password hashes from the options, or from the files that the options name.
 pub(crate) fn password_hashes(args: &InitArgs) -> Result<PasswordHashes> {
-    let parse = values::root_password_hash;
     let root = match (&args.password_hash, &args.password_hash_file) {
-        (Some(hash), _) => Some(validate_hash("--password-hash", hash, parse)?),
-        (None, Some(path)) => Some(read_hash("--password-hash-file", path, parse)?),
+        (Some(hash), _) => Some(validate_hash(
+            "--password-hash",
+            hash,
+            values::root_password_hash,
+        )?),
+        (None, Some(path)) => Some(read_hash(
+            "--password-hash-file",
+            path,
+            values::root_password_hash,
+        )?),
         (None, None) => None,
     };
-
-    let parse = values::password_hash;
     let gateway_admin = match &args.gateway_vm.admin_hash_file {
-        Some(path) => Some(read_hash("--gateway-vm-password-hash-file", path, parse)?),
+        Some(path) => Some(read_hash(
+            "--gateway-vm-password-hash-file",
+            path,
+            values::password_hash,
+        )?),
         None => None,
     };
     Ok(PasswordHashes {

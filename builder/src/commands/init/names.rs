@@ -131,8 +131,12 @@ impl NameAnswers {
         if let Some(names) = &self.nodes {
             site = set_in_section(&site, "nodes", "name_pattern", &names.pattern);
             if names.first_number != 1 {
-                let first_number = i64::from(names.first_number);
-                site = set_in_section(&site, "nodes", "first_number", first_number);
+                site = set_in_section(
+                    &site,
+                    "nodes",
+                    "first_number",
+                    i64::from(names.first_number),
+                );
             }
         }
         site

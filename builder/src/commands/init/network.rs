@@ -57,14 +57,19 @@ impl SiteAddresses {
             lan.prefix < DEFAULT_NODE_NETWORK.prefix && lan.overlaps(&DEFAULT_NODE_NETWORK);
         let gateway_is_in_the_way = DEFAULT_NODE_NETWORK.contains(gateway.address)
             || NasConfig::NETWORK.contains(gateway.address);
-        let mut servers = None;
-        if !includes_default_range || gateway_is_in_the_way {
-            let wanted = "a network with room for servers: a prefix of 8 to 29";
-            servers = Some(ServerAddresses::near_gateway(&gateway).ok_or(wanted)?);
+        if includes_default_range && !gateway_is_in_the_way {
+            return Ok(Self {
+                gateway,
+                servers: None,
+                chosen: None,
+            });
         }
+
+        let servers = ServerAddresses::near_gateway(&gateway)
+            .ok_or("a network with room for servers: a prefix of 8 to 29")?;
         Ok(Self {
             gateway,
-            servers,
+            servers: Some(servers),
             chosen: None,
         })
     }
@@ -134,8 +139,10 @@ impl SiteAddresses {
     /// Puts the addresses into `site`, a site file in which the default addresses are comments.
     pub(crate) fn apply_to(&self, site: &str) -> String {
         let mut site = site.to_owned();
-        let address = self.router();
-        let lan = self.lan();
+        let InterfaceAddress {
+            address,
+            network: lan,
+        } = self.gateway;
         let mut lines = vec![
             ("lan", format!("lan = \"{}/{}\"", lan.base, lan.prefix)),
             ("gateway", format!("gateway = \"{address}\"")),
@@ -154,14 +161,16 @@ impl SiteAddresses {
                 &site,
                 &["# The founder's ", "# founder = ", "# positions = "],
             );
-        } else if let Some(servers) = &self.servers {
-            let ServerAddresses {
-                vip, founder, row, ..
-            } = servers;
-            let (first, last) = servers.positions;
+        } else if let Some(ServerAddresses {
+            vip: master,
+            founder,
+            row,
+            positions: (first, last),
+        }) = &self.servers
+        {
             let [a, b, _, _] = founder.octets();
             lines.extend([
-                ("vip", format!("vip = \"{vip}\"")),
+                ("vip", format!("vip = \"{master}\"")),
                 ("founder", format!("founder = \"{founder}\"")),
                 ("rows", format!("rows = \"{row}..{row}\"")),
                 ("positions", format!("positions = \"{first}..{last}\"")),

@@ -108,8 +108,11 @@ pub fn verify_source(
 type Damage = (String, String);
 
 fn damage_error(findings: &[Damage]) -> anyhow::Error {
-    let listed = findings.iter().take(MAX_LISTED_FINDINGS);
-    let mut named: Vec<String> = listed.map(|(_, what)| what.clone()).collect();
+    let mut named: Vec<String> = findings
+        .iter()
+        .take(MAX_LISTED_FINDINGS)
+        .map(|(_, what)| what.clone())
+        .collect();
     if findings.len() > MAX_LISTED_FINDINGS {
         named.push(format!("{} more", findings.len() - MAX_LISTED_FINDINGS));
     }

@@ -328,8 +328,11 @@ impl Resolver<'_> {
             )));
         }
 
-        let lines = || output.stdout.lines();
-        if let Some(name) = lines().find_map(|line| line.strip_prefix("Remv ")) {
+        if let Some(name) = output
+            .stdout
+            .lines()
+            .find_map(|line| line.strip_prefix("Remv "))
+        {
             let name = name.split(' ').next().unwrap_or_default();
             return Err(self.error(&format!(
                 "packages: {names} can't be installed without removing {name}, which is part of \
@@ -337,7 +340,9 @@ impl Resolver<'_> {
             )));
         }
 
-        let changes = lines()
+        let changes = output
+            .stdout
+            .lines()
             .filter_map(|line| line.strip_prefix("Inst "))
             .map(parse_install_line);
         // Another build of a version that is installed already changes nothing.

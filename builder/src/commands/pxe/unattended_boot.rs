@@ -81,7 +81,10 @@ impl UnattendedBoot {
         let unused_ranges = stock_initrds
             .chain(image.resolve(&entry.kernel))
             .flat_map(|file| &file.extents)
-            .map(|extent| extent.offset()..extent.offset() + extent.bytes)
+            .map(|extent| {
+                let start = extent.offset();
+                start..start + extent.bytes
+            })
             .collect();
         // The node program is loaded twice beside the image: in our archive, and for the netboot.
         let archive_bytes = image.get(INITRD_ARCHIVE).map_or(0, IsoEntry::size);

@@ -109,14 +109,14 @@ impl TrialNetwork {
 
 /// The local port in a `row` of QEMU's `info usernet`, if the row forwards to `target`.
 fn forwarded_port(row: &str, target: SocketAddrV4) -> Option<u16> {
-    let words: Vec<&str> = row.split_whitespace().collect();
-    let ["TCP[HOST_FORWARD]", _, _, local, host, port, ..] = words[..] else {
-        return None;
-    };
-    local
-        .parse()
-        .ok()
-        .filter(|_| format!("{host}:{port}") == target.to_string())
+    match row.split_whitespace().collect::<Vec<_>>()[..] {
+        ["TCP[HOST_FORWARD]", _, _, local, host, port, ..]
+            if format!("{host}:{port}") == target.to_string() =>
+        {
+            local.parse().ok()
+        }
+        _ => None,
+    }
 }
 
 fn router_addresses(site: &Site) -> Vec<Ipv4Addr> {

@@ -344,8 +344,11 @@ impl<'a> Trial<'a> {
 
     /// A green page has no other findings than the expected ones.
     fn list_isolation_findings(&mut self) -> Result<()> {
-        let page = self.results.status.as_ref();
-        let findings = page.map_or_default(|page| page.findings.clone());
+        let findings = self
+            .results
+            .status
+            .as_ref()
+            .map_or_default(|page| page.findings.clone());
         for finding in &findings {
             self.show(&format!(
                 "expected in this trial: {}: {}",

@@ -192,10 +192,13 @@ pub(super) struct DebMembers<'a> {
 
 impl<'a> DebMembers<'a> {
     pub(crate) fn split(name: &str, deb: &'a [u8]) -> Result<Self> {
-        let mut members =
+        let members =
             ar::read(deb, false).map_err(|error| damaged_deb_error(name, &error.to_string()))?;
         // Members that a reader may ignore have names that begin with `_` (deb(5)).
-        members.retain(|(member, _)| !member.starts_with('_'));
+        let members: Vec<_> = members
+            .into_iter()
+            .filter(|(member, _)| !member.starts_with('_'))
+            .collect();
         if !members
             .first()
             .is_some_and(|(member, text)| *member == "debian-binary" && text.starts_with(b"2."))

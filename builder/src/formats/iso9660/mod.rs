@@ -28,7 +28,6 @@ pub use file_source::FileSource;
 pub(crate) use file_source::is_drive;
 pub(crate) use partitions::MAX_PADDING_BYTES;
 use source::damaged_image_error;
-pub(crate) use source::le32;
 pub use source::{BLOCK_BYTES, ByteSource};
 pub use volume::{BootCatalog, BootImage, VolumeInfo};
 pub use zisofs::{MAGIC as ZISOFS_MAGIC, ZisofsParams};
@@ -232,14 +231,17 @@ impl IsoImage {
 
     /// Whether `entry` is the boot catalog.
     pub(crate) fn is_boot_catalog(&self, entry: &IsoEntry) -> bool {
-        let catalog = self.volume.boot.as_ref();
-        catalog.is_some_and(|catalog| entry.starts_at_block(catalog.block))
+        self.volume
+            .boot
+            .as_ref()
+            .is_some_and(|catalog| entry.starts_at_block(catalog.block))
     }
 
     /// Whether the boot catalog names `entry`.
     pub(crate) fn is_boot_image(&self, entry: &IsoEntry) -> bool {
-        let mut images = self.boot_images().iter();
-        images.any(|boot| entry.starts_at_block(boot.block))
+        self.boot_images()
+            .iter()
+            .any(|boot| entry.starts_at_block(boot.block))
     }
 
     /// The boot images that the catalog names.

@@ -102,8 +102,8 @@ pub fn read(source: &dyn ByteSource) -> Result<VolumeInfo> {
 }
 
 fn parse_primary_descriptor(block: &[u8]) -> Result<VolumeInfo> {
-    let number = |at| le32(block, at).unwrap_or_default();
-    let block_size = le16(block, 128).unwrap_or_default();
+    let too_short = || damaged_image_error("its primary volume descriptor is short");
+    let block_size = le16(block, 128).ok_or_else(too_short)?;
     if u64::from(block_size) != BLOCK_BYTES {
         return Err(damaged_image_error(&format!(
             "its block size is {block_size}, wanted {BLOCK_BYTES}"
@@ -112,10 +112,13 @@ fn parse_primary_descriptor(block: &[u8]) -> Result<VolumeInfo> {
 
     Ok(VolumeInfo {
         label: padded_text(&block[40..72]),
-        blocks: number(80),
+        blocks: le32(block, 80).ok_or_else(too_short)?,
         created: padded_text(&block[813..829]),
         modified: padded_text(&block[830..846]),
-        root: (number(158), number(166)),
+        root: (
+            le32(block, 158).ok_or_else(too_short)?,
+            le32(block, 166).ok_or_else(too_short)?,
+        ),
         joliet: false,
         boot: None,
     })

@@ -136,8 +136,10 @@ pub(crate) fn require_no_holes(
     }
 
     if !installed.is_empty() {
-        let is_list = |entry: &&IsoEntry| dpkg::is_checksum_list(&entry.path[1..]);
-        for list in image.entries().filter(is_list) {
+        for list in image
+            .entries()
+            .filter(|entry| dpkg::is_checksum_list(&entry.path[1..]))
+        {
             installed.compare_with_list(image.reader(list)?)?;
         }
     }

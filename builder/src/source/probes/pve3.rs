@@ -46,8 +46,11 @@ pub(crate) fn run_probes(image: &IsoImage, given: Option<Vec<LocalDeb>>) -> Prob
     }
     results.add(9, "memory", Ok(layout::probe_memory(image)));
     results.add(10, "perl", installer::probe_perl(image));
-    let writable = layout::probe_writable_paths(image);
-    results.add(11, "writable places", Ok(writable));
+    results.add(
+        11,
+        "writable places",
+        Ok(layout::probe_writable_paths(image)),
+    );
     let identity = (ProbeLevel::Ok, layout::describe_identity(image));
     results.add(17, "identity of the install media", Ok(identity));
 
