@@ -30,3 +30,9 @@ impl fmt::Display for UnsupportedFormat {
 }
 
 impl std::error::Error for UnsupportedFormat {}
+
+/// The number in at most eight `bytes`, of which the first is the least significant.
+pub(crate) fn little_endian(bytes: &[u8]) -> u64 {
+    let append = |number: u64, byte: &u8| number << 8 | u64::from(*byte);
+    bytes.iter().rev().fold(0, append)
+}

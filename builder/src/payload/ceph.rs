@@ -27,7 +27,7 @@ impl IsoVersions {
 
         let mut versions = BTreeMap::new();
         for (name, control) in packages.installed() {
-            if let Ok(version) = control.field("Version").parse() {
+            if let Some(version) = control.version() {
                 versions.insert(name.to_owned(), version);
             }
         }

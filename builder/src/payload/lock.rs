@@ -105,9 +105,8 @@ impl PackageLock {
 }
 
 fn read_lock(root: &TableReader<'_, '_>) -> PackageLock {
-    if root.number("schema", 1..=1).is_none() && !root.has("schema") {
-        root.report_missing("schema", "schema = 1");
-    }
+    root.require("schema", "schema = 1");
+    root.number("schema", 1..=1);
     let request = root
         .required("request", "64 hexadecimal digits", parse_sha256)
         .unwrap_or_default();
@@ -134,19 +133,15 @@ fn read_package(section: &TableReader<'_, '_>) -> LockedPackage {
             .required(key, "what `resolve` writes", parse)
             .unwrap_or_default()
     };
-    if !section.has("size") {
-        section.report_missing("size", "a number of bytes");
-    }
+    section.require("size", "a number of bytes");
 
-    let size = section
-        .number("size", 0..=i64::MAX)
-        .and_then(|size| u64::try_from(size).ok());
+    let size = section.number_or("size", 0, 0..=i64::MAX);
     let line = cias_site::values::single_line;
     let locked = LockedPackage {
         name: text("name", line),
         version: text("version", line),
         architecture: text("architecture", line),
-        size: size.unwrap_or_default(),
+        size,
         sha256: text("sha256", parse_sha256),
         source: text("source", line),
         uri: text("uri", parse_uri),

@@ -64,8 +64,7 @@ fn read_request(root: &TableReader<'_, '_>, directory: &Path) -> PackageRequest 
             other.to_string(),
             "1, the only one that this version knows",
         ),
-        None if root.has("schema") => {}
-        None => root.report_missing("schema", "schema = 1 in the first line"),
+        None => root.require("schema", "schema = 1 in the first line"),
     }
 
     // Proxmox VE has one architecture. The key exists for users who look for it, and allows no
@@ -86,7 +85,7 @@ fn read_request(root: &TableReader<'_, '_>, directory: &Path) -> PackageRequest 
     let packages = root
         .text_list("packages", Disclosure::Value, parse_package)
         .unwrap_or_default();
-    if profile.is_none() && packages.is_empty() && !root.has("profile") {
+    if packages.is_empty() && !root.has("profile") {
         root.report_missing("packages", "a profile, or the names of packages");
     }
 

@@ -4,6 +4,7 @@ use anyhow::Result;
 
 use super::{ValueChange, changed_values};
 use crate::formats::iso9660::{BLOCK_BYTES, IsoImage};
+use crate::formats::little_endian;
 use crate::io::copy;
 
 /// The length of the boot code in the first sector. Block numbers follow it.
@@ -75,10 +76,4 @@ fn boot_properties(image: &IsoImage, has_drive: bool) -> Result<Vec<(String, Str
         }
     }
     Ok(properties)
-}
-
-/// The number in at most eight `bytes`, of which the first is the least significant.
-fn little_endian(bytes: &[u8]) -> u64 {
-    let append = |number: u64, byte: &u8| number << 8 | u64::from(*byte);
-    bytes.iter().rev().fold(0, append)
 }

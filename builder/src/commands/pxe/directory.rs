@@ -108,8 +108,7 @@ impl NetbootDir {
     }
 
     pub(crate) fn write_description(&self) -> Result<()> {
-        let text = serde_json::to_string_pretty(self).context("describing the directory")?;
-        files::write(&self.path.join(DESCRIPTION_FILE), text + "\n", 0o644)
+        files::write_json(&self.path.join(DESCRIPTION_FILE), self, 0o644)
     }
 
     /// Fails unless every file that a server loads is there, readable and complete.

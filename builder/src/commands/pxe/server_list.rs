@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use cias_host::files;
 use cias_host::outcome::ErrorClass;
 use serde::{Deserialize, Serialize};
@@ -129,9 +129,7 @@ impl ServerList {
         let result = change(&mut servers);
 
         if servers != before {
-            let text =
-                serde_json::to_string_pretty(&servers).context("writing the list of servers")?;
-            files::write(&self.path, text + "\n", 0o600)?;
+            files::write_json(&self.path, &servers, 0o600)?;
         }
         ownership::give_to_directory_owner(&self.path);
         Ok(result)

@@ -9,6 +9,7 @@
 use anyhow::{Result, ensure};
 
 use crate::formats::iso9660::{BLOCK_BYTES, IsoImage};
+use crate::formats::little_endian;
 
 /// The licence is in `isohdpfx.txt`.
 const HYBRID_BOOT_CODE: &[u8; 432] = include_bytes!("isohdpfx.bin");
@@ -61,9 +62,9 @@ fn loader_block(image: &IsoImage) -> Option<u32> {
 /// Whether the first sector has boot code that points to the image's boot loader.
 pub fn is_hybrid(image: &IsoImage) -> Result<bool> {
     let sector = image.read_raw(0, 512)?;
-    let loader_sector = u32::from_le_bytes([sector[432], sector[433], sector[434], sector[435]]);
+    let loader_sector = little_endian(&sector[432..436]);
     let expected = loader_block(image).map(|block| u64::from(block) * BLOCK_BYTES / 512);
-    Ok(sector[510..] == [0x55, 0xAA] && expected == Some(u64::from(loader_sector)))
+    Ok(sector[510..] == [0x55, 0xAA] && expected == Some(loader_sector))
 }
 
 /// Fails unless `built`, which was just built from `source`, is a hybrid wherever that is possible.

@@ -6,6 +6,7 @@ use std::io::Read;
 use anyhow::{Result, ensure};
 
 use super::compression::Compressor;
+use crate::formats::little_endian;
 
 const MAGIC: &[u8; 4] = b"hsqs";
 const SUPERBLOCK_BYTES: usize = 96;
@@ -15,14 +16,6 @@ const UNCOMPRESSED_FLAGS: u16 = 0x1 | 0x2 | 0x8;
 /// The number at `at` of a record whose length the caller has fixed.
 fn le16(record: &[u8], at: usize) -> u16 {
     u16::from_le_bytes([record[at], record[at + 1]])
-}
-
-fn le32(record: &[u8], at: usize) -> u32 {
-    u32::from(le16(record, at)) | u32::from(le16(record, at + 2)) << 16
-}
-
-fn le64(record: &[u8], at: usize) -> u64 {
-    u64::from(le32(record, at)) | u64::from(le32(record, at + 4)) << 32
 }
 
 #[derive(Debug)]
@@ -47,7 +40,7 @@ impl Superblock {
             (major, minor) == (4, 0),
             "found squashfs {major}.{minor}, wanted 4.0"
         );
-        let used_bytes = le64(&record, 40);
+        let used_bytes = little_endian(&record[40..48]);
         ensure!(
             used_bytes <= file_bytes,
             "it is cut off after {file_bytes} of {used_bytes} bytes"
@@ -57,7 +50,7 @@ impl Superblock {
             used_bytes,
             is_all_compressed: le16(&record, 24) & UNCOMPRESSED_FLAGS == 0,
             compressor: Compressor::from_id(le16(&record, 20))?,
-            inode_count: usize::try_from(le32(&record, 4))?,
+            inode_count: usize::try_from(little_endian(&record[4..8]))?,
         })
     }
 }

@@ -18,11 +18,11 @@ use cias_host::interrupt::Interrupt;
 use cias_host::outcome::ErrorClass;
 use flate2::read::MultiGzDecoder;
 
-use crate::formats::UnsupportedFormat;
 use crate::formats::deb::read::require_intact;
 use crate::formats::initrd::{self, ScanDepth};
 use crate::formats::iso9660::{BLOCK_BYTES, IsoEntry, IsoImage};
 use crate::formats::squashfs::Superblock;
+use crate::formats::{UnsupportedFormat, little_endian};
 use crate::image::crc_table::crc32;
 
 /// Shorter runs of zeros are ignored: most programs have some, and downloads come in larger pieces.
@@ -219,8 +219,8 @@ fn check_kernel(mut content: impl Read, size: u64) -> Option<Result<()>> {
     content.read_exact(&mut head).ok()?;
     let version = u16::from_le_bytes([head[0x206], head[0x207]]);
     let sectors = if head[0x1f1] == 0 { 4 } else { head[0x1f1] };
-    let paragraphs = u32::from_le_bytes([head[0x1f4], head[0x1f5], head[0x1f6], head[0x1f7]]);
-    let end = (u64::from(sectors) + 1) * SECTOR_BYTES + u64::from(paragraphs) * PARAGRAPH_BYTES;
+    let paragraphs = little_endian(&head[0x1f4..0x1f8]);
+    let end = (u64::from(sectors) + 1) * SECTOR_BYTES + paragraphs * PARAGRAPH_BYTES;
     let has_checksum =
         head[0x202..0x206] == *b"HdrS" && version >= FIRST_PROTOCOL_WITH_CRC && end == size;
     if !has_checksum {
