@@ -9,7 +9,7 @@ use clap::Args;
 use serde::Serialize;
 
 use crate::formats::iso9660::StoredBytes;
-use crate::io::progress::Progress;
+use crate::io::progress::ProgressPhase;
 use crate::io::workdir::WorkDir;
 use crate::io::{copy, output, stdout_image, workdir};
 use crate::source::stock_iso::StockIso;
@@ -99,7 +99,7 @@ fn copy_stock_iso(
     interrupt: &Interrupt,
 ) -> Result<String> {
     let source = stock_iso.image.source();
-    let mut phase = Progress::new().start_phase("copy", stock_iso.image.size());
+    let mut phase = ProgressPhase::start("copy", stock_iso.image.size());
     let mut stream = StoredBytes::all_of(source.as_ref());
     let sha256 = copy::copy_and_hash(
         &mut stream,

@@ -6,20 +6,28 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
+use cias_host::outcome::ErrorClass;
 use tempfile::TempDir;
 
 /// This program's cache, by the XDG base directory specification. `env_var` reads the environment.
-pub(crate) fn user_cache(env_var: impl Fn(&str) -> Option<OsString>) -> Option<PathBuf> {
+/// `problem` tells the user what follows if there is no cache, and what to do.
+pub(crate) fn user_cache(
+    env_var: impl Fn(&str) -> Option<OsString>,
+    problem: &str,
+) -> Result<PathBuf> {
     let absolute_path_in = |name| {
         env_var(name)
             .map(PathBuf::from)
             .filter(|path| path.is_absolute())
     };
-    let cache = match absolute_path_in("XDG_CACHE_HOME") {
-        Some(cache) => cache,
-        None => absolute_path_in("HOME")?.join(".cache"),
-    };
-    Some(cache.join("cias-builder"))
+    let cache = absolute_path_in("XDG_CACHE_HOME")
+        .or_else(|| Some(absolute_path_in("HOME")?.join(".cache")))
+        .ok_or_else(|| {
+            ErrorClass::Usage.error(format!(
+                "neither XDG_CACHE_HOME nor HOME is set, so {problem}"
+            ))
+        })?;
+    Ok(cache.join("cias-builder"))
 }
 
 /// A directory in `parent` that is removed on drop. Its mode lets apt's unprivileged user enter it.

@@ -34,48 +34,22 @@ fn print_without_bar(level: Level, print: &dyn Fn()) {
     }
 }
 
-/// Starts the display of each phase of a command.
-#[derive(Clone, Copy, Debug)]
-pub struct Progress {
-    shows_bars: bool,
+/// Bars are shown if stderr is a terminal, except with `--quiet`.
+pub(crate) fn shows_bars() -> bool {
+    std::io::stderr().is_terminal() && logging::is_shown(Level::Info)
 }
+
+/// Another way to call [`ProgressPhase::start`].
+pub(crate) struct Progress;
 
 impl Progress {
-    /// Shows bars if stderr is a terminal, except with `--quiet`.
-    pub fn new() -> Self {
-        Self {
-            shows_bars: std::io::stderr().is_terminal() && logging::is_shown(Level::Info),
-        }
+    pub(crate) fn new() -> Self {
+        Self
     }
 
-    /// Starts a phase of `bytes` bytes.
-    pub fn start_phase(self, name: &'static str, bytes: u64) -> ProgressPhase {
-        let bar = if self.shows_bars {
-            ProgressBar::with_draw_target(Some(bytes), ProgressDrawTarget::stderr())
-        } else {
-            ProgressBar::hidden()
-        };
-        if let Ok(style) =
-            ProgressStyle::with_template("{msg:>8} [{bar:40}] {bytes}/{total_bytes} {eta}")
-        {
-            bar.set_style(style.progress_chars("=> "));
-        }
-
-        *CURRENT_BAR.lock().unwrap_or_else(PoisonError::into_inner) = Some(bar.downgrade());
-        bar.set_message(name);
-        ProgressPhase {
-            name,
-            bar,
-            started: Instant::now(),
-            bytes: 0,
-            prints_summary: !self.shows_bars,
-        }
-    }
-}
-
-impl Default for Progress {
-    fn default() -> Self {
-        Self::new()
+    #[expect(clippy::unused_self, reason = "the type has no state")]
+    pub(crate) fn start_phase(self, name: &'static str, bytes: u64) -> ProgressPhase {
+        ProgressPhase::start(name, bytes)
     }
 }
 
@@ -90,6 +64,31 @@ pub struct ProgressPhase {
 }
 
 impl ProgressPhase {
+    /// Starts a phase of `bytes` bytes.
+    pub fn start(name: &'static str, bytes: u64) -> Self {
+        let shows_bars = shows_bars();
+        let bar = if shows_bars {
+            ProgressBar::with_draw_target(Some(bytes), ProgressDrawTarget::stderr())
+        } else {
+            ProgressBar::hidden()
+        };
+        if let Ok(style) =
+            ProgressStyle::with_template("{msg:>8} [{bar:40}] {bytes}/{total_bytes} {eta}")
+        {
+            bar.set_style(style.progress_chars("=> "));
+        }
+
+        *CURRENT_BAR.lock().unwrap_or_else(PoisonError::into_inner) = Some(bar.downgrade());
+        bar.set_message(name);
+        Self {
+            name,
+            bar,
+            started: Instant::now(),
+            bytes: 0,
+            prints_summary: !shows_bars,
+        }
+    }
+
     /// A phase that shows nothing, for work that runs during another one.
     pub(crate) fn silent() -> Self {
         Self {

@@ -14,7 +14,7 @@ use anyhow::{Context, Result, anyhow};
 use cias_host::interrupt::Interrupt;
 use cias_host::outcome::ErrorClass;
 
-use crate::io::progress::Progress;
+use crate::io::progress::ProgressPhase;
 
 const CHUNK_BYTES: usize = 1 << 20;
 
@@ -67,7 +67,7 @@ pub(crate) fn send(image: &File, interrupt: &Interrupt) -> Result<()> {
 
     // This thread is never joined. After an interruption it ends with the program.
     thread::spawn(move || {
-        let mut phase = Progress::new().start_phase("send", size);
+        let mut phase = ProgressPhase::start("send", size);
         let sent = copy_to_stdout(&image, size, &mut File::from(out), |count| phase.add(count));
         phase.finish();
         let _ = result_sender.send(sent);

@@ -107,11 +107,6 @@ fn compress_document(text: &str) -> Result<Vec<u8>> {
         .context("compressing a document")
 }
 
-/// The package for Proxmox VE 3.2 around the static program `binary`, dated `epoch`.
-pub fn assemble(binary: Vec<u8>, version: &str, epoch: u64) -> Result<DebPackage> {
-    assemble_with(InitFlavour::SysVinit, binary, version, epoch)
-}
-
 /// The package of this release for the nodes that are installed from `image`, as a file on it.
 pub(crate) fn file_for(image: &IsoImage, binary: Vec<u8>, epoch: u64) -> Result<AddedFile> {
     let flavour = PackageRules::of(image).init;
@@ -122,7 +117,8 @@ pub(crate) fn file_for(image: &IsoImage, binary: Vec<u8>, epoch: u64) -> Result<
     ))
 }
 
-/// The package for nodes with the init system `flavour`.
+/// The package around the static program `binary`, dated `epoch`, for nodes with the init system
+/// `flavour`.
 pub fn assemble_with(
     flavour: InitFlavour,
     binary: Vec<u8>,
@@ -194,7 +190,7 @@ mod tests {
 
     #[test]
     fn the_package_has_the_program_and_its_init_scripts() {
-        let package = assemble(Vec::new(), "0.1.0", 0).unwrap();
+        let package = assemble_with(InitFlavour::SysVinit, Vec::new(), "0.1.0", 0).unwrap();
         assert_eq!(package.file_name(), "cias-firstboot_0.1.0_amd64.deb");
         for path in [
             "/usr/sbin/cias-firstboot",

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result};
 use cias_builder::io::copy;
 use cias_builder::io::copy::hash_bytes;
-use cias_builder::io::progress::Progress;
+use cias_builder::io::progress::ProgressPhase;
 use cias_host::files;
 use cias_host::interrupt::Interrupt;
 
@@ -61,7 +61,7 @@ pub fn cached(
     }
 
     let mut file = fs::File::open(&iso).with_context(|| format!("reading {}", iso.display()))?;
-    let mut phase = Progress::new().start_phase("hash", 0);
+    let mut phase = ProgressPhase::start("hash", 0);
     let (sha256, bytes) = copy::hash_reader(&mut file, &Interrupt::default(), &mut phase)?;
     Ok(StandinImage { iso, bytes, sha256 })
 }

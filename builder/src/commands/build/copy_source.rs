@@ -13,7 +13,7 @@ use crate::image::crc_table;
 use crate::image::crc_table::CrcTable;
 use crate::image::stock_view::StockView;
 use crate::io::copy;
-use crate::io::progress::{Progress, ProgressPhase};
+use crate::io::progress::ProgressPhase;
 use crate::io::workdir::WorkDir;
 use crate::source::damage;
 use crate::source::damage::ZeroRuns;
@@ -55,7 +55,7 @@ impl CopyJob<'_> {
 
         let mut crcs = CrcTable::new(crc_table::data_ranges(image)?);
         let mut zero_runs = ZeroRuns::default();
-        let mut phase = Progress::new().start_phase("copy", image.size());
+        let mut phase = ProgressPhase::start("copy", image.size());
         let sha256 = self.read_all(&mut phase, |bytes| {
             crcs.update(bytes);
             zero_runs.update(bytes);

@@ -17,7 +17,7 @@ use crate::image::plan::{AddedFile, BuildPlan};
 use crate::image::site_files::BootScreen;
 use crate::image::{crc_table, manifest};
 use crate::io::copy;
-use crate::io::progress::Progress;
+use crate::io::progress::ProgressPhase;
 use crate::io::workdir::WorkDir;
 use crate::payload::{choose, node_package};
 use crate::remaster::boot_check::BootCheckJob;
@@ -202,7 +202,7 @@ impl BuildSteps<'_> {
         skeleton: &SkeletonIso,
         copied: CopiedIso,
     ) -> Result<BuildReport> {
-        let mut phase = Progress::new().start_phase("write", planned.plan.added_bytes());
+        let mut phase = ProgressPhase::start("write", planned.plan.added_bytes());
         skeleton.transfer_changes_to(&self.workdir.image_file)?;
         let build_id = self.fill_in_placeholders(&mut planned, &copied)?;
         let plan = &planned.plan;
@@ -216,7 +216,7 @@ impl BuildSteps<'_> {
         phase.add(plan.added_bytes());
         phase.finish();
 
-        let mut phase = Progress::new().start_phase("verify", plan.added_bytes());
+        let mut phase = ProgressPhase::start("verify", plan.added_bytes());
         let stock = self.stock_image();
         let boot = &self.inputs.probed.boot_files;
         let family = self.inputs.probed.family;

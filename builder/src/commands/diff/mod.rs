@@ -15,7 +15,7 @@ use serde::Serialize;
 
 use crate::formats::iso9660::{IsoImage, is_drive};
 use crate::io::output;
-use crate::io::progress::Progress;
+use crate::io::progress::ProgressPhase;
 
 /// Arguments of `diff`.
 #[derive(Debug, Args)]
@@ -59,7 +59,7 @@ pub(crate) fn run(args: &DiffArgs) -> Result<()> {
     let report = Interrupt::install()?.exit_on_signal_during(|| {
         let before = IsoImage::open(&args.before)?;
         let after = IsoImage::open(&args.after)?;
-        let mut phase = Progress::new().start_phase("compare", before.size());
+        let mut phase = ProgressPhase::start("compare", before.size());
         let files = files::compare(&before, &after, |bytes| phase.add(bytes))?;
         phase.finish();
 

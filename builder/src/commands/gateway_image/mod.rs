@@ -19,7 +19,7 @@ use serde::Serialize;
 
 use crate::formats::vma;
 use crate::image::gateway_archive::GATEWAY_VM_CONFIG;
-use crate::io::progress::{Progress, ProgressPhase};
+use crate::io::progress::ProgressPhase;
 use crate::io::{copy, output, workdir};
 use crate::payload::node_program;
 use crate::remaster::boot_check;
@@ -95,7 +95,7 @@ pub fn make_image(
         let system = DebianSystem::ensure(&runner, &directory, args.sources.as_deref())?;
         let (content, bytes) = disk::assemble(&runner, &system, program, &workdir.staging_dir)?;
 
-        let mut phase = Progress::new().start_phase("pack", bytes);
+        let mut phase = ProgressPhase::start("pack", bytes);
         let mut packed = GzEncoder::new(BufWriter::new(&workdir.image_file), Compression::fast());
         vma::write(
             &mut packed,

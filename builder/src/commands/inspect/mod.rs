@@ -15,7 +15,7 @@ use serde::Serialize;
 use crate::formats::checksum;
 use crate::formats::iso9660::IsoImage;
 use crate::image::{plan, site_files};
-use crate::io::progress::Progress;
+use crate::io::progress::ProgressPhase;
 use crate::io::{copy, output};
 use crate::payload::local_debs;
 use crate::payload::shipped::{OmittedProgram, PackageSelection};
@@ -238,7 +238,7 @@ pub(crate) fn probe_iso(
         .filter(|other| !other.is_buildable)
         .map(|other| other.message);
 
-    let mut phase = Progress::new().start_phase("hash", original.file_size());
+    let mut phase = ProgressPhase::start("hash", original.file_size());
     let (sha256, zeros) = original.hash_file(interrupt, &mut phase)?;
     phase.finish();
 

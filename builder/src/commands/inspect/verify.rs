@@ -22,7 +22,7 @@ use crate::image::site_files::BootScreen;
 use crate::image::stock_view::StockView;
 use crate::image::{crc_table, manifest, site_files};
 use crate::io::copy;
-use crate::io::progress::{Progress, ProgressPhase};
+use crate::io::progress::ProgressPhase;
 use crate::remaster::verify;
 use crate::source::family;
 
@@ -69,7 +69,7 @@ pub fn verify_source(
     let manifest = Manifest::from_bytes(&manifest_bytes)?;
     let plan = manifest.to_plan()?;
 
-    let mut phase = Progress::new().start_phase("verify", built.size());
+    let mut phase = ProgressPhase::start("verify", built.size());
     let mut findings = check_added_files(&built, &plan, &manifest.files, interrupt, &mut phase)?;
     findings.extend(check_site_files(
         &built,

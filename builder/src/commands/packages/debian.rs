@@ -72,12 +72,8 @@ pub(crate) fn obtain(request: &DebianRequest, interrupt: &Interrupt) -> Result<V
 }
 
 fn cache_directory() -> Result<PathBuf> {
-    let cache = user_cache(|name| std::env::var_os(name)).ok_or_else(|| {
-        ErrorClass::Usage.error(
-            "neither XDG_CACHE_HOME nor HOME is set, so Debian's packages cannot be \
-                    cached: set one of them",
-        )
-    })?;
+    let problem = "Debian's packages cannot be cached: set one of them";
+    let cache = user_cache(|name| std::env::var_os(name), problem)?;
     Ok(cache.join("packages"))
 }
 

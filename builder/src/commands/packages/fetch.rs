@@ -11,27 +11,16 @@ use cias_host::outcome::ErrorClass;
 use serde::Serialize;
 
 use super::apt::PrivateApt;
+use super::args::FetchArgs;
 use super::cache::{PackageCache, copy_to};
 use super::resolve;
 use crate::io::cache::{temp_dir_for_apt, user_cache};
-use crate::io::progress::Progress;
+use crate::io::progress::ProgressPhase;
 use crate::io::{quote, runner};
 use crate::payload::local_debs;
 use crate::payload::lock::{LockedPackage, RESOLVE_COMMAND};
 
 const FETCH_COMMAND: &str = "cias-builder packages fetch";
-
-#[derive(Clone, Debug)]
-pub struct FetchRequest {
-    /// `packages.toml`.
-    pub packages: PathBuf,
-    /// Where the packages go; without it, the path of `packages.toml` without its extension.
-    pub out: Option<PathBuf>,
-    /// Where downloads are kept for the next run.
-    pub cache: Option<PathBuf>,
-    /// Remove other packages from the directory.
-    pub force: bool,
-}
 
 #[derive(Debug, Serialize)]
 pub struct FetchReport {
@@ -46,32 +35,24 @@ pub struct FetchReport {
 }
 
 /// Fetches the packages. An interrupted download never leaves a file with a package's name.
-pub fn fetch(
-    request: &FetchRequest,
-    progress: Progress,
-    interrupt: &Interrupt,
-) -> Result<FetchReport> {
-    runner::blame_interruption(fetch_locked(request, progress, interrupt), interrupt)
+pub fn fetch(args: &FetchArgs, interrupt: &Interrupt) -> Result<FetchReport> {
+    runner::blame_interruption(fetch_locked(args, interrupt), interrupt)
 }
 
-fn fetch_locked(
-    request: &FetchRequest,
-    progress: Progress,
-    interrupt: &Interrupt,
-) -> Result<FetchReport> {
+fn fetch_locked(args: &FetchArgs, interrupt: &Interrupt) -> Result<FetchReport> {
     let command = format!("{} packages fetch", quote::own_command());
-    let lock = resolve::load_current_lock(&request.packages, &command)?;
-    let out = request
+    let lock = resolve::load_current_lock(&args.file, &command)?;
+    let out = args
         .out
         .clone()
-        .unwrap_or_else(|| request.packages.with_extension(""));
-    let cache = match &request.cache {
+        .unwrap_or_else(|| args.file.with_extension(""));
+    let cache = match &args.cache {
         Some(cache) => cache.clone(),
         None => default_cache(|name| std::env::var_os(name))?,
     };
 
     let foreign = unlisted_packages(&out, &lock.packages)?;
-    if !request.force
+    if !args.force
         && let Some(first) = foreign.first()
     {
         return Err(ErrorClass::Refused.error(format!(
@@ -103,7 +84,7 @@ fn fetch_locked(
     let runner = runner::interruptible(interrupt);
     let mut downloaded = 0;
     let bytes = lock.packages.iter().map(|package| package.size).sum();
-    let mut phase = progress.start_phase("fetch", bytes);
+    let mut phase = ProgressPhase::start("fetch", bytes);
     let directory = temp_dir_for_apt(cache.directory)?;
     let apt = PrivateApt::new(&runner, directory.path())?;
     for package in &lock.packages {
@@ -131,13 +112,8 @@ fn fetch_locked(
 }
 
 fn default_cache(variable: impl Fn(&str) -> Option<std::ffi::OsString>) -> Result<PathBuf> {
-    let directory = user_cache(variable).map(|cache| cache.join("packages"));
-    directory.ok_or_else(|| {
-        ErrorClass::Usage.error(
-            "neither XDG_CACHE_HOME nor HOME is set, so downloads cannot be cached: give \
-                    --cache DIR",
-        )
-    })
+    let problem = "downloads cannot be cached: give --cache DIR";
+    Ok(user_cache(variable, problem)?.join("packages"))
 }
 
 /// Packages in `out` that are not among `packages`.

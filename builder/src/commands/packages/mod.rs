@@ -19,7 +19,6 @@ use serde_json::json;
 use crate::formats::iso9660::IsoImage;
 use crate::image::plan::AddedFile;
 use crate::io::output;
-use crate::io::progress::Progress;
 use crate::payload::base_system::BaseSystem;
 use crate::payload::local_debs::LocalDeb;
 use crate::payload::mirrors;
@@ -78,13 +77,7 @@ pub fn run(args: PackagesArgs) -> Result<()> {
         }
         PackagesCommand::Storage(args) => write_shipped_packages(&args),
         PackagesCommand::Fetch(args) => {
-            let request = fetch::FetchRequest {
-                packages: args.file,
-                out: args.out,
-                cache: args.cache,
-                force: args.force,
-            };
-            let report = fetch::fetch(&request, Progress::new(), &Interrupt::install()?)?;
+            let report = fetch::fetch(&args, &Interrupt::install()?)?;
             let text = format!(
                 "{}: {} packages, {} bytes, {} downloaded now\n",
                 report.out, report.packages, report.bytes, report.downloaded

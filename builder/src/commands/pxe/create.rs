@@ -26,7 +26,7 @@ use crate::formats::cpio;
 use crate::formats::iso9660::{IsoEntry, IsoImage};
 use crate::image::manifest;
 use crate::io::cache::readable_temp_dir;
-use crate::io::progress::Progress;
+use crate::io::progress::ProgressPhase;
 use crate::io::workdir::{refuse_special_file, require_parent_directory};
 use crate::payload::node_program;
 
@@ -62,7 +62,7 @@ pub(crate) fn create(args: &PxeArgs, iso: &Path, out: &Path) -> Result<NetbootDi
     };
     write_small_files(&directory, &content, &image)?;
 
-    let mut phase = Progress::new().start_phase("pack", content.layout.served_bytes);
+    let mut phase = ProgressPhase::start("pack", content.layout.served_bytes);
     // The image may hold a Zentyal archive, with its password hashes and host keys.
     files::write_with(&directory.served_path(menu::IMAGE_FILE), 0o600, |to| {
         let IsoParts { layout, about, .. } = &content;

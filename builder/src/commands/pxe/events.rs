@@ -1,11 +1,12 @@
 //! Reports what the servers do that boot from the network, as text or as lines of JSON.
 
-use std::io::{IsTerminal, Write};
+use std::io::Write;
 
-use cias_host::clock;
-use cias_host::{logging, text};
+use cias_host::{clock, text};
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
 use serde::Serialize;
+
+use crate::io::progress;
 
 /// Without a progress bar, a download is reported in steps of this many percent.
 const REPORT_STEP_PERCENT: u64 = 25;
@@ -56,10 +57,9 @@ pub(crate) struct EventReporter {
 impl EventReporter {
     /// Lines go to standard output, bars to a terminal.
     pub(crate) fn new(json: bool) -> Self {
-        let shows_bars = std::io::stderr().is_terminal() && logging::is_shown(log::Level::Info);
         Self {
             json,
-            bars: shows_bars.then(MultiProgress::new),
+            bars: progress::shows_bars().then(MultiProgress::new),
         }
     }
 

@@ -16,7 +16,7 @@ use cias_machine::facts::disks::Disk;
 use cias_machine::facts::signatures::SCANNED_END_SIZE;
 
 use crate::formats::iso9660::ByteSource;
-use crate::io::progress::{Progress, ProgressPhase};
+use crate::io::progress::ProgressPhase;
 
 /// Large enough for a USB drive to be fast, and small enough to notice Ctrl-C soon.
 const CHUNK_SIZE: usize = 4 << 20;
@@ -77,7 +77,7 @@ struct IsoTransfer<'a, M> {
 impl<M: BlockDevice> IsoTransfer<'_, M> {
     fn run(&self) -> Result<()> {
         self.interrupt.check()?;
-        let mut phase = Progress::new().start_phase("write", self.iso.size());
+        let mut phase = ProgressPhase::start("write", self.iso.size());
         let crcs = self.write(&mut phase).map_err(|error| {
             self.explain_interruption(
                 error,
@@ -86,7 +86,7 @@ impl<M: BlockDevice> IsoTransfer<'_, M> {
         })?;
         phase.finish();
 
-        let mut phase = Progress::new().start_phase("compare", self.iso.size());
+        let mut phase = ProgressPhase::start("compare", self.iso.size());
         self.compare(&crcs, &mut phase).map_err(|error| {
             self.explain_interruption(error, "was written, but not compared to its end")
         })?;

@@ -7,7 +7,6 @@ use std::time::Instant;
 use anyhow::{Context, Result};
 use cias_host::files;
 use cias_host::interrupt::Interrupt;
-use cias_host::outcome::ErrorClass;
 
 use super::{MirrorArgs, ShippedPackage, compile, download, pack};
 use crate::formats::deb::read;
@@ -54,15 +53,11 @@ fn read_cached_or_compile(
     mirror: &MirrorArgs,
     interrupt: &Interrupt,
 ) -> Result<Vec<u8>> {
-    let cache = user_cache(|name| std::env::var_os(name))
-        .map(|cache| cache.join("storage"))
-        .ok_or_else(|| {
-            ErrorClass::Usage.error(format!(
-                "neither XDG_CACHE_HOME nor HOME is set, so there is no directory in which to \
-                 compile {}: set one of them",
-                package.name()
-            ))
-        })?;
+    let problem = format!(
+        "there is no directory in which to compile {}: set one of them",
+        package.name()
+    );
+    let cache = user_cache(|name| std::env::var_os(name), &problem)?.join("storage");
     let directory = cache.join(package.recipe_id());
     if let Some(bytes) = read_if_current(package, &directory) {
         return Ok(bytes);

@@ -3,9 +3,9 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
+use cias_builder::commands::packages::args::FetchArgs;
 use cias_builder::commands::packages::{fetch, resolve};
 use cias_builder::formats::deb::{DebPackage, FileContent};
-use cias_builder::io::progress::Progress;
 use cias_builder::payload::profile;
 use cias_host::interrupt::Interrupt;
 
@@ -270,13 +270,14 @@ pub(crate) fn site_packages(
         let debs = shop.cache.join("debs");
         // Two images may be made at once, and `fetch` does not wait for another one.
         let _lock = cache::lock(&debs)?;
-        let fetch_request = fetch::FetchRequest {
-            packages: file,
+        let args = FetchArgs {
+            file,
             out: Some(part.to_owned()),
             cache: Some(debs),
             force: false,
+            json: false,
         };
-        fetch::fetch(&fetch_request, Progress::new(), &interrupt)?;
+        fetch::fetch(&args, &interrupt)?;
         Ok(())
     })?;
     Ok(Some(directory))

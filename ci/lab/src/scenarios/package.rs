@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use cias_builder::formats::iso9660::IsoImage;
-use cias_builder::payload::node_package;
+use cias_builder::payload::node_package::{self, InitFlavour};
 use cias_host::runner::{Command, HostRunner, Output, Runner};
 
 use crate::context::Lab;
@@ -130,7 +130,7 @@ pub(crate) fn package(lab: &Lab) -> Result<()> {
     chroot.run("sh", &["-c", "echo '# mine' >>/etc/init.d/cias-provision"])?;
 
     let binary = std::fs::read(&lab.programs.firstboot).context("reading the node's program")?;
-    let newer = node_package::assemble(binary, "9.9.9", 0)?;
+    let newer = node_package::assemble_with(InitFlavour::SysVinit, binary, "9.9.9", 0)?;
     std::fs::write(root.join("tmp").join(newer.file_name()), newer.to_bytes()?)
         .context("writing a package")?;
     chroot.run("dpkg", &["-i", &format!("/tmp/{}", newer.file_name())])?;
