@@ -33,13 +33,15 @@ pub fn by_name(router: &RouterConfig) -> BTreeMap<&str, NameAccess<'_>> {
             machines.retain(|machine| machine.is_proxied());
             level_at_proxy(router, &machines)
         };
-        let access = NameAccess {
-            owners,
-            machines,
-            level,
-            is_direct,
-        };
-        all.insert(name, access);
+        all.insert(
+            name,
+            NameAccess {
+                owners,
+                machines,
+                level,
+                is_direct,
+            },
+        );
     }
     all
 }

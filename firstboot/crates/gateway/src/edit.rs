@@ -5,7 +5,6 @@ use std::net::Ipv4Addr;
 
 use anyhow::Result;
 use cias_host::outcome::ErrorClass;
-use cias_site::values::parse_digits;
 use toml_edit::{ArrayOfTables, DocumentMut, InlineTable, Item, Table, TableLike, Value};
 
 use super::numbers::Vmid;
@@ -91,9 +90,14 @@ impl RowSelector {
 
 /// Parses a guest's number or its address.
 pub fn parse_guest(input: &str) -> Result<Vmid> {
-    let number = parse_digits(input).filter(|_| !input.starts_with('0'));
-    number
-        .and_then(Vmid::new)
+    let has_sign_or_leading_zero = input.starts_with(['0', '+']);
+    let by_number = if has_sign_or_leading_zero {
+        None
+    } else {
+        input.parse().ok().and_then(Vmid::new)
+    };
+
+    by_number
         .or_else(|| Vmid::from_address(input.parse().ok()?))
         .ok_or_else(|| {
             ErrorClass::BadInput.error(format!("found {input:?}, wanted {}", Vmid::WANTED))
@@ -208,10 +212,11 @@ pub(super) fn sync_site_hosts(text: &str, nodes: &[SiteHost], nas: &[SiteHost]) 
         let is_stale = |row: &Table| {
             is_auto(row) && !hosts.iter().any(|host| has_value(row, "node", &host.name))
         };
-        // A site always has a node, so an empty list means that it could not be read.
-        while let Some(index) = find_row(&mut document, table, is_stale)?
-            && !nodes.is_empty()
-        {
+        while let Some(index) = find_row(&mut document, table, is_stale)? {
+            // A site always has a node, so an empty list means that it could not be read.
+            if nodes.is_empty() {
+                break;
+            }
             remove_row(&mut document, table, index)?;
         }
 

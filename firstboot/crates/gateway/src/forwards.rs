@@ -109,10 +109,15 @@ impl<'r> ForwardTable<'r> {
 
     /// The LAN and the WAN address of each machine that does not leave with the address of its index.
     pub(crate) fn own_wan_addresses(&self, router: &RouterConfig) -> Vec<(Ipv4Addr, Ipv4Addr)> {
-        let mut pairs = Vec::from_iter(self.direct.iter().map(|it| (it.inside, it.outside)));
+        let mut pairs = Vec::new();
+        for direct in &self.direct {
+            pairs.push((direct.inside, direct.outside));
+        }
         for machine in &router.machines {
-            if machine.kind == MachineKind::Nas {
-                pairs.extend(router.external.nas.map(|nas| (machine.address, nas)));
+            if machine.kind == MachineKind::Nas
+                && let Some(address) = router.external.nas
+            {
+                pairs.push((machine.address, address));
             }
         }
         pairs

@@ -77,13 +77,16 @@ pub fn proxied(router: &RouterConfig) -> Vec<&str> {
 /// Those of the [`proxied`] names that lead to the proxy, and not to a guest's own address.
 pub fn reaching_proxy(router: &RouterConfig) -> Vec<&str> {
     let published = published(router);
-    let mut names = proxied(router);
-    names.retain(|name| {
+    let leads_to_guest_itself = |name: &str| {
         published
             .get(name)
-            .is_none_or(|it| dedicated_address(it).is_none())
-    });
-    names
+            .is_some_and(|machines| dedicated_address(machines).is_some())
+    };
+
+    proxied(router)
+        .into_iter()
+        .filter(|name| !leads_to_guest_itself(name))
+        .collect()
 }
 
 /// The public names, wildcards included, with their addresses.
@@ -97,10 +100,12 @@ pub fn public_records(router: &RouterConfig) -> Vec<HostRecord> {
     let mut hosts = vec![host(&nameserver, gateway_address)];
 
     for (name, machines) in published(router) {
-        let mut wan_addresses = machines
-            .iter()
-            .filter_map(|it| it.wan_address(&router.external));
-        let address = dedicated_address(&machines).or_else(|| wan_addresses.next());
+        let first_wan_address = || {
+            machines
+                .iter()
+                .find_map(|machine| machine.wan_address(&router.external))
+        };
+        let address = dedicated_address(&machines).or_else(first_wan_address);
         hosts.push(host(name, address.unwrap_or(gateway_address)));
     }
 

@@ -200,8 +200,11 @@ impl GatewayServer {
                     )));
                 }
                 store::add(&self.root, base, &version)?;
-                let ConfigVersion { number, note, .. } = version;
-                log::info!("gateway: stored version {number} of {ROUTER_TOML}: {note}");
+                log::info!(
+                    "gateway: stored version {} of {ROUTER_TOML}: {}",
+                    version.number,
+                    version.note
+                );
                 Value::Null
             }
             GatewayRequest::Progress => {

@@ -37,8 +37,10 @@ impl Handover {
     /// The key and the newest version that this machine knows.
     pub(super) fn read(root: &Sysroot) -> Result<Self> {
         let versions = VersionStore::preferred(root);
-        let both = versions.key().zip(versions.newest()?);
-        let (key, version) = both.ok_or_else(no_version_error)?;
+        let (key, version) = versions
+            .key()
+            .zip(versions.newest()?)
+            .ok_or_else(no_version_error)?;
         Ok(Self { key, version })
     }
 }
@@ -74,8 +76,11 @@ pub fn newest_number(root: &Sysroot) -> u64 {
 /// All versions that this machine knows, the oldest first.
 pub fn versions(root: &Sysroot) -> Result<Vec<ConfigVersion>> {
     let versions = VersionStore::preferred(root);
-    let numbers = versions.numbers().into_iter();
-    numbers.map(|number| versions.get(number)).collect()
+    versions
+        .numbers()
+        .into_iter()
+        .map(|number| versions.get(number))
+        .collect()
 }
 
 /// Creates the key and stores `text` as version 1, unless the site has a version. Returns the

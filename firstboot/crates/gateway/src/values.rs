@@ -231,7 +231,8 @@ pub(crate) fn address_range(text: &str) -> Validated<(Ipv4Addr, Ipv4Addr)> {
 pub(crate) fn lease_time(text: &str) -> Validated<String> {
     let units = [('m', 1), ('h', 60), ('d', 1440)];
     let minutes = units.into_iter().find_map(|(unit, minutes)| {
-        parse_digits::<u32>(text.strip_suffix(unit)?)?.checked_mul(minutes)
+        let count: u32 = parse_digits(text.strip_suffix(unit)?)?;
+        count.checked_mul(minutes)
     });
     let is_valid = minutes.is_some_and(|minutes| (2..=365 * 1440).contains(&minutes));
     accept_if(is_valid, text, "a time from 2m to 365d, such as 1h")

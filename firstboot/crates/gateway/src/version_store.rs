@@ -152,8 +152,10 @@ impl<'r> VersionStore<'r> {
 
     /// The version with the highest number.
     pub(crate) fn newest(&self) -> Result<Option<ConfigVersion>> {
-        let number = self.numbers().pop();
-        number.map(|number| self.get(number)).transpose()
+        self.numbers()
+            .pop()
+            .map(|number| self.get(number))
+            .transpose()
     }
 
     /// Adds a version, and drops the oldest beyond the limits.

@@ -173,16 +173,16 @@ fn redirect_calls(router: &RouterConfig, index: u8, forward: &PortForward) -> Ve
             "source_selected => 'source_ipaddr', source_ipaddr_ip => '{ip}', source_ipaddr_mask => {mask}"
         )
     };
-    let lists = &router.lists;
     let sources: BTreeSet<String> = match forward.level {
         AccessLevel::Public => ["source_selected => 'source_any'".into()].into(),
-        AccessLevel::Workplace => lists
+        AccessLevel::Workplace => router
+            .lists
             .workplace
             .iter()
-            .chain(&lists.admin)
+            .chain(&router.lists.admin)
             .map(from)
             .collect(),
-        AccessLevel::Admin => lists.admin.iter().map(from).collect(),
+        AccessLevel::Admin => router.lists.admin.iter().map(from).collect(),
     };
 
     let PortForward {

@@ -230,18 +230,14 @@ impl<'d, 'f> TableReader<'d, 'f> {
         self.text_showing(key, Disclosure::Value, accept)
     }
 
-    /// As [`TableReader::text`], with the `default` spelt as in a file.
-    ///
-    /// # Panics
-    /// If `accept` refuses the default, which every test with such a file would show.
-    pub fn text_or<T>(
+    /// As [`TableReader::text`], for a value that stays a string and has a `default`.
+    pub fn text_or(
         &self,
         key: &'static str,
         default: &str,
-        accept: impl Fn(&str) -> Validated<T>,
-    ) -> T {
-        let given = self.text(key, &accept);
-        given.unwrap_or_else(|| accept(default).expect("a key accepts its own default"))
+        accept: impl Fn(&str) -> Validated<String>,
+    ) -> String {
+        self.text(key, accept).unwrap_or_else(|| default.to_owned())
     }
 
     /// As [`TableReader::text`], with a limit on how much of a wrong string a finding may show.
@@ -252,9 +248,13 @@ impl<'d, 'f> TableReader<'d, 'f> {
         accept: impl Fn(&str) -> Validated<T>,
     ) -> Option<T> {
         let value = self.value(key)?;
-        accept_string(value.as_str(), accept)
-            .map_err(|wanted| self.report(key, disclosure.describe_value(value), wanted))
-            .ok()
+        match accept_string(value.as_str(), accept) {
+            Ok(accepted) => Some(accepted),
+            Err(wanted) => {
+                self.report(key, disclosure.describe_value(value), wanted);
+                None
+            }
+        }
     }
 
     /// As [`TableReader::text`], for a required key.
@@ -282,10 +282,15 @@ impl<'d, 'f> TableReader<'d, 'f> {
             return None;
         }
 
-        let found = lookalikes::with_hint(SECRET_NOT_SHOWN.into(), text.unwrap_or_default());
-        accept_string(text, accept)
-            .map_err(|wanted| self.report(key, found, wanted))
-            .ok()
+        match accept_string(text, accept) {
+            Ok(accepted) => Some(accepted),
+            Err(wanted) => {
+                let found =
+                    lookalikes::with_hint(SECRET_NOT_SHOWN.into(), text.unwrap_or_default());
+                self.report(key, found, wanted);
+                None
+            }
+        }
     }
 
     /// A list of strings, each validated by itself.
@@ -367,8 +372,9 @@ impl<'d, 'f> TableReader<'d, 'f> {
     ) -> Option<Vec<i64>> {
         let wanted = format!("a list in [ ], each item {}", whole_number(&range));
         self.list(key, Disclosure::Value, &wanted, |item| {
-            let number = item.as_integer().filter(|number| range.contains(number));
-            number.ok_or_else(|| whole_number(&range))
+            item.as_integer()
+                .filter(|number| range.contains(number))
+                .ok_or_else(|| whole_number(&range))
         })
     }
 
@@ -453,9 +459,10 @@ impl<'d, 'f> TableReader<'d, 'f> {
 
     /// The offset of the value of `key`; for a table, of its header.
     fn offset_of(&self, key: &str) -> usize {
-        let entry = self.table.and_then(|table| table.get_key_value(key));
-        let span = entry.and_then(|(name, value)| value.span().or(name.span()));
-        span.map_or(self.offset, |span| span.start)
+        self.table
+            .and_then(|table| table.get_key_value(key))
+            .and_then(|(name, value)| value.span().or(name.span()))
+            .map_or(self.offset, |span| span.start)
     }
 
     fn value(&self, key: &'static str) -> Option<&'d Value> {
@@ -492,6 +499,7 @@ pub(crate) fn most_similar<'n>(
     threshold: f64,
 ) -> Option<&'n str> {
     let similarity = |name: &str| strsim::jaro_winkler(text, name);
-    let best = names.max_by(|a, b| similarity(a).total_cmp(&similarity(b)));
-    best.filter(|name| similarity(name) >= threshold)
+    names
+        .max_by(|a, b| similarity(a).total_cmp(&similarity(b)))
+        .filter(|name| similarity(name) >= threshold)
 }

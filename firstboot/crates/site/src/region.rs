@@ -125,9 +125,13 @@ pub fn decode_with_index(region: &[u8]) -> Result<(usize, RegionPayload)> {
     }
 
     let (first, second) = region.split_at(COPY_SIZE);
-    match decode_copy(first) {
-        Ok(payload) => Ok((0, payload)),
-        Err(first_error) => Ok((1, decode_copy(second).map_err(|_| first_error)?)),
+    let first_error = match decode_copy(first) {
+        Ok(payload) => return Ok((0, payload)),
+        Err(error) => error,
+    };
+    match decode_copy(second) {
+        Ok(payload) => Ok((1, payload)),
+        Err(_) => Err(first_error),
     }
 }
 

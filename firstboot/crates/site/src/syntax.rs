@@ -255,7 +255,11 @@ fn diagnose_duplicate(text: &str, start: usize, line: &str) -> Option<SyntaxProb
         .rposition(|line| header(line).is_some())
         .map_or(0, |at| at + 1);
     let name = key(line)?;
-    let first = (table..before.len()).find(|&at| key(before[at]).as_ref() == Some(&name))? + 1;
+    let first = before[table..]
+        .iter()
+        .position(|line| key(line).as_ref() == Some(&name))?
+        + table
+        + 1;
     let problem = format!("this key is already set in line {first}");
     let fix = "delete one of the two lines";
     Some(SyntaxProblem::new(offset, &problem, fix))

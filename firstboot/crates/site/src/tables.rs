@@ -230,9 +230,16 @@ fn closest_name(found: &str, names: &BTreeSet<String>) -> Option<String> {
         let (_, last) = name.rsplit_once(['/', '-']).unwrap_or(("", name));
         last.to_lowercase()
     };
-    let names = || names.iter().map(String::as_str);
-    let closest = names()
-        .find(|name| last_part(name) == last_part(found))
-        .or_else(|| most_similar(found, names(), SUGGESTION_THRESHOLD));
-    closest.map(str::to_owned)
+    let same_last_part = names
+        .iter()
+        .map(String::as_str)
+        .find(|name| last_part(name) == last_part(found));
+    let similar = || {
+        most_similar(
+            found,
+            names.iter().map(String::as_str),
+            SUGGESTION_THRESHOLD,
+        )
+    };
+    same_last_part.or_else(similar).map(str::to_owned)
 }

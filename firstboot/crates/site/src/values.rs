@@ -292,10 +292,12 @@ pub(crate) fn ups_name(text: &str) -> Validated<String> {
     let (name, server) = text.split_once('@').unwrap_or((text, "localhost"));
     let (server, port) = server.split_once(':').unwrap_or((server, "3493"));
 
-    let is_valid = name.starts_with(|c: char| c.is_ascii_alphanumeric())
-        && is_made_of(name, "._-")
-        && (host(server).is_ok() || host_label(server).is_ok())
-        && parse_digits::<u16>(port).is_some_and(|port| port != 0);
+    let name_is_valid =
+        name.starts_with(|c: char| c.is_ascii_alphanumeric()) && is_made_of(name, "._-");
+    let server_is_valid = host(server).is_ok() || host_label(server).is_ok();
+    let port_is_valid = parse_digits::<u16>(port).is_some_and(|port| port != 0);
+
+    let is_valid = name_is_valid && server_is_valid && port_is_valid;
     let wanted = "a UPS as NUT names it, NAME or NAME@HOST or NAME@HOST:PORT, such as ups@10.0.0.9";
     accept_if(is_valid, text, wanted)
 }
@@ -388,8 +390,11 @@ pub fn position(text: &str) -> Validated<(u8, u8)> {
 /// One word out of `words`.
 pub fn one_of(words: &'static [&'static str]) -> impl Fn(&str) -> Validated<String> {
     move |text| {
-        let wanted = format!("one of: {}", words.join(", "));
-        accept_if(words.contains(&text), text, &wanted)
+        if words.contains(&text) {
+            Ok(text.to_owned())
+        } else {
+            Err(format!("one of: {}", words.join(", ")))
+        }
     }
 }
 

@@ -133,9 +133,11 @@ impl<'r> Translations<'r> {
         let (wan, lan) = (flow.destination, flow.translated_destination);
 
         // Ranges do not overlap, so only the last one that starts at or below the port can match.
-        let forwards = &self.table.forwards;
-        let end = forwards.partition_point(|forward| forward.outside <= wan);
-        let forward = forwards[..end]
+        let end = self
+            .table
+            .forwards
+            .partition_point(|forward| forward.outside <= wan);
+        let forward = self.table.forwards[..end]
             .iter()
             .rev()
             .take_while(|forward| forward.outside.ip() == wan.ip())

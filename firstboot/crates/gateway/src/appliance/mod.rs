@@ -312,9 +312,12 @@ fn start_programs(system: &System, directory: &str, router: &RouterConfig) -> Re
 
     let own_address = network.lan.addresses[0];
     retry_test(system, SELF_TEST_TIMEOUT, || {
-        let name = &network.name;
-        let found = probe::resolve(own_address, name)?;
-        anyhow::ensure!(found == own_address, "the DNS gives {found} for {name}");
+        let found = probe::resolve(own_address, &network.name)?;
+        anyhow::ensure!(
+            found == own_address,
+            "the DNS gives {found} for {}",
+            network.name
+        );
         probe::check_proxy(own_address, network.http_port)
     })
 }

@@ -144,7 +144,10 @@ pub(crate) fn bring_up(system: &System, nics: &[&NicPlan], last_command: &str) -
         writeln!(batch, "link set dev {device} up")?;
     }
 
-    let command = Command::new("ip").args(["-batch", "-"]);
-    system.runner.run(&command.stdin(batch + last_command))?;
+    system.runner.run(
+        &Command::new("ip")
+            .args(["-batch", "-"])
+            .stdin(batch + last_command),
+    )?;
     Ok(())
 }

@@ -119,8 +119,10 @@ fn ensure_running(system: &System, lan: InterfaceAddress, master: Ipv4Addr) -> R
     daemons::stop(system)?;
     network::require_nics(&[&nic])?;
     network::bring_up(system, &[&nic], "")?;
-    let address = lan.address;
-    log::info!("gateway: waiting at {address} for the first router.toml");
+    log::info!(
+        "gateway: waiting at {} for the first router.toml",
+        lan.address
+    );
     files::write(&root.path(IN_SYNC_MARKER), "", 0o644)
 }
 

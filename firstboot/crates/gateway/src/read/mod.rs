@@ -94,11 +94,11 @@ fn sorted_set<T: Ord>(
 fn general(section: &TableReader) -> SiteSection {
     let wanted = "the site's domain, such as example.com";
     let domain = section.required("domain", wanted, values::domain);
-    let is_zentyal = section.text_or("mode", "appliance", values::one_of(IS_ZENTYAL));
+    let is_zentyal = section.text("mode", values::one_of(IS_ZENTYAL));
     section.number("vmid", 100..=100);
     SiteSection {
         domain: domain.unwrap_or_default(),
-        is_zentyal,
+        is_zentyal: is_zentyal.unwrap_or_default(),
         hostname: section.text_or("hostname", DEFAULT_HOSTNAME, values::host),
     }
 }
@@ -206,16 +206,16 @@ fn dhcp(section: &TableReader, lan: &LanSection) -> DhcpSection {
 }
 
 fn dns(section: &TableReader, domain: &str) -> DnsSection {
-    let mut zones = sorted_set(section, "zones", values::domain).unwrap_or_default();
-    zones.retain(|zone| zone != domain);
-    zones.insert(0, domain.to_owned());
-
+    let extra_zones = sorted_set(section, "zones", values::domain).unwrap_or_default();
     DnsSection {
         authoritative_on_wan: section.flag_or("authoritative_on_wan", true),
         forward_unknown: section.flag_or("forward_unknown", true),
         nameserver: section.text_or("nameserver", "ns", values::host),
         ttl: section.number_or("ttl", 300, 1..=604_800),
-        zones,
+        zones: [domain.to_owned()]
+            .into_iter()
+            .chain(extra_zones.into_iter().filter(|zone| zone != domain))
+            .collect(),
         records: rows::enabled_rows(section, "record", rows::record),
     }
 }
@@ -226,7 +226,9 @@ fn proxy(section: &TableReader) -> ProxySection {
         https_port: section.number_or("https_port", 443, PORTS),
         alive: section.number_or("alive", 30, 1..=3600),
         timeout: section.number_or("timeout", 300, 1..=86_400),
-        tls: section.text_or("tls", "off", values::one_of(values::TLS_MODES)),
+        tls: section
+            .text("tls", values::one_of(values::TLS_MODES))
+            .unwrap_or(TlsMode::Off),
         redirect_to_https: section.flag_or("redirect_to_https", false),
     }
 }

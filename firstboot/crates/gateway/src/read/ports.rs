@@ -99,11 +99,15 @@ pub(super) fn of_row(row: &TableReader, machine: &MachineRow) -> Vec<ForwardedPo
         MachineKind::Vm(_) => GUEST_SERVICES,
     };
 
-    let mut ports = Vec::new();
-    row.read_section("services", |all| {
-        for defaults in services {
-            ports.extend(all.read_section(defaults.name, |it| service(it, *defaults, machine)));
-        }
+    let mut ports: Vec<ForwardedPort> = row.read_section("services", |all| {
+        services
+            .iter()
+            .filter_map(|defaults| {
+                all.read_section(defaults.name, |section| {
+                    service(section, *defaults, machine)
+                })
+            })
+            .collect()
     });
     for (index, port) in row.rows("ports").iter().enumerate() {
         let extra_port = extra_port(port, index, services, &ports);
@@ -159,8 +163,10 @@ fn service(
         external,
         internal,
         count: 1,
-        protocols: section.text_or("proto", "tcp", values::protocols),
-        level: section.text_or("secure", default_level.name(), values::level),
+        protocols: section.text("proto", values::protocols).unwrap_or(&["tcp"]),
+        level: section
+            .text("secure", values::level)
+            .unwrap_or(default_level),
         log: section.flag_or("log", false),
     };
     if !section.flag_or("enable", defaults.is_enabled) {
@@ -202,7 +208,10 @@ fn extra_port(
     section.require("int", "the port inside");
 
     let mut external = wan_port(section);
-    if let Some(service) = services.iter().find(|it| Some(it.wan_digits) == external) {
+    if let Some(service) = services
+        .iter()
+        .find(|service| Some(service.wan_digits) == external)
+    {
         let wanted = format!("other digits: these belong to services.{}", service.name);
         section.report("ext", service.wan_digits, wanted);
         external = None;
@@ -210,8 +219,10 @@ fn extra_port(
 
     let internal = section.number_as("int", PORTS);
     let count = section.number_or("count", 1, PORTS);
-    let protocols = section.text_or("proto", "tcp", values::protocols);
-    let level = section.text_or("secure", "admin", values::level);
+    let protocols = section.text("proto", values::protocols).unwrap_or(&["tcp"]);
+    let level = section
+        .text("secure", values::level)
+        .unwrap_or(AccessLevel::Admin);
     let log = section.flag_or("log", false);
     let port = ForwardedPort {
         row: Some(index),
@@ -249,8 +260,10 @@ fn check_range(port: &ForwardedPort, services: &[ServiceDefaults]) -> Result<(),
     if last >= 100 {
         return Err("a range that ends at 99 in the machine's block; for a longer one, set ext to a free port from 1024 on".into());
     }
-    let digits = first..=last;
-    match services.iter().find(|it| digits.contains(&it.wan_digits)) {
+    match services
+        .iter()
+        .find(|service| (first..=last).contains(&service.wan_digits))
+    {
         Some(service) => Err(format!(
             "a range without the digits {}, which belong to services.{}",
             service.wan_digits, service.name

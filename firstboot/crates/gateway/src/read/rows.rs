@@ -9,7 +9,8 @@ use cias_site::values::{Validated, address, mac, mail};
 use super::{PORTS, ports, sorted_set};
 use crate::numbers::Vmid;
 use crate::schema::{
-    BackendScheme, DnsRecord, MASTER_HOSTNAME, MachineKind, MachineRow, ProxySection, RedirectRow,
+    AccessLevel, BackendScheme, DnsRecord, MASTER_HOSTNAME, MachineKind, MachineRow, ProxySection,
+    RedirectRow,
 };
 use crate::values;
 
@@ -141,13 +142,15 @@ fn proxy_keys(
     site_redirects_to_https: bool,
 ) -> MachineRow {
     let (default_scheme, tls_port, default_level) = match kind {
-        MachineKind::Pve => ("https", 8006, "admin"),
-        MachineKind::Nas => ("http", 443, "admin"),
-        MachineKind::Vm(_) => ("http", 443, "public"),
+        MachineKind::Pve => (BackendScheme::Https, 8006, AccessLevel::Admin),
+        MachineKind::Nas => (BackendScheme::Http, 443, AccessLevel::Admin),
+        MachineKind::Vm(_) => (BackendScheme::Http, 443, AccessLevel::Public),
     };
 
     let domains = public_names(row);
-    let scheme = row.text_or("scheme", default_scheme, values::one_of(values::SCHEMES));
+    let scheme = row
+        .text("scheme", values::one_of(values::SCHEMES))
+        .unwrap_or(default_scheme);
     let is_passthrough = scheme == BackendScheme::Passthrough;
     let speaks_tls = is_passthrough || scheme == BackendScheme::Https;
 
@@ -171,7 +174,7 @@ fn proxy_keys(
         port: row.number_or("port", if speaks_tls { tls_port } else { 80 }, PORTS),
         scheme,
         redirect_to_https: redirect_to_https.unwrap_or(redirects_by_default),
-        level: row.text_or("level", default_level, values::level),
+        level: row.text("level", values::level).unwrap_or(default_level),
         direct: None,
         publish: true,
         ports: Vec::new(),
@@ -184,7 +187,10 @@ fn public_names(row: &TableReader) -> Vec<(&'static str, String)> {
     let mut aliases = sorted_set(row, "aliases", values::name_or_wildcard).unwrap_or_default();
     aliases.retain(|alias| Some(alias) != domain.as_ref());
 
-    let mut names = Vec::from_iter(aliases.into_iter().map(|alias| ("aliases", alias)));
+    let mut names: Vec<_> = aliases
+        .into_iter()
+        .map(|alias| ("aliases", alias))
+        .collect();
     names.extend(domain.map(|domain| ("domain", domain)));
     names
 }

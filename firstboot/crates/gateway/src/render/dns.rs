@@ -44,8 +44,11 @@ pub(super) fn config(router: &RouterConfig, values: &Value) -> Result<String> {
         if router.dhcp.enable
             && let Some(mac) = &machine.mac
         {
-            let (address, lease) = (machine.address, &router.dhcp.lease);
-            writeln!(text, "dhcp-host={mac},{address},{lease}")?;
+            writeln!(
+                text,
+                "dhcp-host={mac},{},{}",
+                machine.address, router.dhcp.lease
+            )?;
         }
     }
     Ok(text)
@@ -102,8 +105,11 @@ impl RecordWriter<'_> {
             return Ok(());
         }
 
-        let reversed = Ipv4Addr::from_bits(address.to_bits().swap_bytes());
-        writeln!(self.text, "ptr-record={reversed}.in-addr.arpa,{name}")
+        let [first, second, third, fourth] = address.octets();
+        writeln!(
+            self.text,
+            "ptr-record={fourth}.{third}.{second}.{first}.in-addr.arpa,{name}"
+        )
     }
 
     fn other_records(&mut self, record: &DnsRecord) -> fmt::Result {

@@ -58,9 +58,14 @@ pub(super) fn rules(router: &RouterConfig, table: &ForwardTable, values: &Value)
     }
 
     for forward in table.forwards.iter().flat_map(|range| range.single_ports()) {
-        let (from, to) = (forward.outside, forward.inside);
-        let key = format!("{} . {} . {}", forward.protocol, from.ip(), from.port());
+        let key = format!(
+            "{} . {} . {}",
+            forward.protocol,
+            forward.outside.ip(),
+            forward.outside.port()
+        );
         let set = format!("ports_{}", forward.level.name());
+        let to = forward.inside;
         add(&set, &format_args!("{key} : {} . {}", to.ip(), to.port()))?;
         if forward.log {
             add("logged", &key)?;
@@ -70,7 +75,8 @@ pub(super) fn rules(router: &RouterConfig, table: &ForwardTable, values: &Value)
         }
     }
     for direct in &table.direct {
-        let (outside, inside) = (direct.outside, direct.inside);
+        let outside = direct.outside;
+        let inside = direct.inside;
         let set = format!("direct_{}", direct.level.name());
         add(&set, &format_args!("{outside} : {inside}"))?;
     }

@@ -139,10 +139,15 @@ pub(super) fn check_https(router: &RouterConfig, findings: &Findings) {
 /// Such a name works for the administrator who tries it, and times out for its visitors.
 fn warn_of_redirects_to_stricter_ports(router: &RouterConfig, findings: &Findings) {
     let mut behind_proxy = BTreeMap::new();
-    for name in access::by_name(router).into_values() {
-        if !name.is_direct {
-            behind_proxy.extend(name.machines.into_iter().map(|it| (&it.path, it)));
-        }
+    for name in access::by_name(router)
+        .into_values()
+        .filter(|name| !name.is_direct)
+    {
+        behind_proxy.extend(
+            name.machines
+                .into_iter()
+                .map(|machine| (&machine.path, machine)),
+        );
     }
 
     for (path, machine) in behind_proxy {

@@ -145,9 +145,12 @@ impl SecretFilter {
 
     /// The windows of a line that are part of a secret.
     fn known_secret_ranges(&self, line: &[u8]) -> impl Iterator<Item = Range<usize>> {
-        let (halves, _) = line.as_chunks::<HALF_WINDOW_SIZE>();
-        let halves = halves.iter().enumerate();
-        let halves = halves.filter(|(_, half)| self.half_windows.contains(*half));
+        let halves = line
+            .as_chunks::<HALF_WINDOW_SIZE>()
+            .0
+            .iter()
+            .enumerate()
+            .filter(|(_, half)| self.half_windows.contains(*half));
         // The windows in which this is the first aligned half window.
         let starts = halves.flat_map(|(index, _)| {
             (index * HALF_WINDOW_SIZE).saturating_sub(HALF_WINDOW_SIZE - 1)

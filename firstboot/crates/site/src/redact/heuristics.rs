@@ -56,8 +56,10 @@ pub(crate) fn password_hashes(line: &[u8]) -> Vec<Range<usize>> {
 
 /// The position of the first byte from `from` on that is not skipped, or the end of the line.
 fn skip_while(line: &[u8], from: usize, is_skipped: impl Fn(u8) -> bool) -> usize {
-    let skipped = line[from..].iter().take_while(|byte| is_skipped(**byte));
-    from + skipped.count()
+    from + line[from..]
+        .iter()
+        .take_while(|byte| is_skipped(**byte))
+        .count()
 }
 
 /// The user name and password in a URL whose authority begins at `start`.

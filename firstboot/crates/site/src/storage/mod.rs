@@ -166,11 +166,12 @@ pub(crate) fn storage_name(text: &str) -> Validated<String> {
 }
 
 fn storage_type(text: &str) -> Validated<&'static StorageType> {
-    let found = types::all_types().find(|it| it.name == text);
-    found.ok_or_else(|| {
-        let names: BTreeSet<&str> = types::all_types().map(|it| it.name).collect();
-        format!("one of: {} (cifs is SMB)", Vec::from_iter(names).join(", "))
-    })
+    types::all_types()
+        .find(|it| it.name == text)
+        .ok_or_else(|| {
+            let names: BTreeSet<&str> = types::all_types().map(|it| it.name).collect();
+            format!("one of: {} (cifs is SMB)", Vec::from_iter(names).join(", "))
+        })
 }
 
 /// `pvesm` changes the encoding of other characters.

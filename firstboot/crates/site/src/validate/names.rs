@@ -45,10 +45,15 @@ impl SiteValidator<'_> {
     fn check_fixed_names(&self) -> BTreeMap<String, String> {
         let mut names: BTreeMap<String, String> = BTreeMap::new();
         // In a range, the founder takes a name that no entry has.
-        let mut entries = self.site.nodes.machine.iter();
-        if !self.has_address_range() && !entries.any(|entry| self.is_founder_entry(entry)) {
-            let name = self.site.founder_identity(None).name;
-            names.insert(name, "network.founder".to_owned());
+        if !self.has_address_range()
+            && !self
+                .entries_with_path()
+                .any(|(_, machine)| self.is_founder_entry(machine))
+        {
+            names.insert(
+                self.site.founder_identity(None).name,
+                "network.founder".to_owned(),
+            );
         }
 
         for (path, machine) in self.entries_with_path() {
@@ -72,8 +77,10 @@ impl SiteValidator<'_> {
             let path = format!("{path}.{key}");
             self.check_host_name(&path, &path, fixed.as_ref().unwrap_or(&longest));
 
-            let fixed_name = fixed.map(|identity| identity.name);
-            let Some(name) = fixed_name.or(machine.name.clone()) else {
+            let Some(name) = fixed
+                .map(|identity| identity.name)
+                .or_else(|| machine.name.clone())
+            else {
                 continue;
             };
             if let Some(other) = names.insert(name.clone(), path.clone()) {

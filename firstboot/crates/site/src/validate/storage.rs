@@ -59,13 +59,17 @@ impl SiteValidator<'_> {
     }
 
     fn check_storage_secret(&self, key: &str, storage: &StorageConfig) {
-        let StorageConfig { name, kind, .. } = storage;
+        let StorageConfig {
+            name,
+            kind,
+            options,
+        } = storage;
         let secrets = &self.site.secrets;
         if secrets.is_placeholder {
             return;
         }
 
-        let has_login = kind == "pbs" || storage.options.contains_key("username");
+        let has_login = kind == "pbs" || options.contains_key("username");
         let needed = storage.secret_option();
         match secrets.storage.get(name) {
             None if needed == Some("password") && has_login => self.findings.report_problem(

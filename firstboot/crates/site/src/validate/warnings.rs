@@ -147,9 +147,12 @@ impl SiteValidator<'_> {
     /// appliance asks its forwarders for the names that it lacks.
     fn warn_about_hosts_in_zentyals_zone(&self) {
         let site = self.site;
-        let kind = site.gateway.as_ref().map(|gateway| gateway.kind);
+        let has_zentyal = site
+            .gateway
+            .as_ref()
+            .is_some_and(|gateway| gateway.kind == GatewayKind::Zentyal3);
         let nodes_ask_gateway = site.network.dns.first() == Some(&site.network.gateway);
-        if kind != Some(GatewayKind::Zentyal3) || !nodes_ask_gateway {
+        if !has_zentyal || !nodes_ask_gateway {
             return;
         }
 

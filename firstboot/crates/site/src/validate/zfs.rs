@@ -97,8 +97,12 @@ impl SiteValidator<'_> {
     /// A key that fits only one disk comes twice for a mirror, and otherwise once.
     fn check_second_disk(&self, section: &str, filter: &DiskFilter) {
         let is_mirror = self.site.install.filesystem.is_mirror();
-        let id_serial = filter.id_serial.as_deref();
-        if is_mirror && id_serial.is_some_and(|it| !values::is_disk_pattern(it)) {
+        if is_mirror
+            && filter
+                .id_serial
+                .as_ref()
+                .is_some_and(|it| !values::is_disk_pattern(it))
+        {
             self.findings.report_problem(
                 &format!("{section}.id_serial"),
                 "this names one disk, and a mirror needs two",

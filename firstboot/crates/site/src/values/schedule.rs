@@ -51,7 +51,7 @@ impl ScheduleFields {
             ["quarterly"] => Self::parse("1/3-1"),
             ["semiannually" | "semi-annually"] => Self::parse("1/6-1"),
             ["yearly" | "annually"] => Self::parse("1-1"),
-            _ => Self::from_fields(CalendarEvent::of(&words).fields(), ".."),
+            _ => Self::from_fields(event_fields(&words), ".."),
         }
     }
 
@@ -75,48 +75,38 @@ impl ScheduleFields {
     }
 }
 
-/// The words of `[WEEKDAYS] [[*-]MONTHS-DAYS] [[HOURS:]MINUTES[:SECONDS]]`.
-#[derive(Default)]
-struct CalendarEvent<'t> {
-    weekdays: Option<&'t str>,
-    date: Option<&'t str>,
-    time: Option<&'t str>,
-}
-
-impl<'t> CalendarEvent<'t> {
-    fn of(words: &[&'t str]) -> Self {
-        let mut event = Self::default();
-        for word in words {
-            if word.starts_with(char::is_alphabetic) {
-                event.weekdays = Some(word);
-            } else if word.contains('-') {
-                event.date = Some(word);
-            } else {
-                event.time = Some(word);
-            }
+/// The fields of `[WEEKDAYS] [[*-]MONTHS-DAYS] [[HOURS:]MINUTES[:SECONDS]]`, in the order of cron,
+/// which has no seconds.
+fn event_fields<'t>(words: &[&'t str]) -> [&'t str; 5] {
+    let mut weekdays = "*";
+    let (mut months, mut days) = ("*", "*");
+    let mut time = "0:0";
+    for word in words {
+        if word.starts_with(char::is_alphabetic) {
+            weekdays = word;
+        } else if let Some(date) = word.rsplit_once('-') {
+            (months, days) = date;
+        } else {
+            time = word;
         }
-        event
     }
 
-    /// In the order of cron, which has no seconds.
-    fn fields(&self) -> [&'t str; 5] {
-        let time = self.time.unwrap_or("0:0");
-        let (hours, rest) = time.split_once(':').unwrap_or(("*", time));
-        let (minutes, _seconds) = rest.split_once(':').unwrap_or((rest, ""));
-        let date = self.date.and_then(|date| date.rsplit_once('-'));
-        let (months, days) = date.unwrap_or(("*", "*"));
-        let months = months.strip_prefix("*-").unwrap_or(months);
-        [minutes, hours, days, months, self.weekdays.unwrap_or("*")]
-    }
+    let (hours, rest) = time.split_once(':').unwrap_or(("*", time));
+    let (minutes, _seconds) = rest.split_once(':').unwrap_or((rest, ""));
+    let months = months.strip_prefix("*-").unwrap_or(months);
+    [minutes, hours, days, months, weekdays]
 }
 
 /// A list of `*`, values and ranges, each with an optional `/STEP`.
 fn parse_field(field: &str, (all, names): &FieldKind, dash: &str) -> Option<BTreeSet<u8>> {
     let value_of = |text: &str| {
-        let mut numbered = names.split_whitespace().zip(1..);
-        let by_name =
-            numbered.find_map(|(name, value)| text.starts_with(&name[..3]).then_some(value));
-        by_name.or(text.parse().ok()).filter(|it| all.contains(it))
+        let by_name = names
+            .split_whitespace()
+            .zip(1..)
+            .find_map(|(name, value)| text.starts_with(&name[..3]).then_some(value));
+        by_name
+            .or(text.parse().ok())
+            .filter(|value| all.contains(value))
     };
 
     let mut values = BTreeSet::new();
@@ -141,14 +131,14 @@ fn parse_field(field: &str, (all, names): &FieldKind, dash: &str) -> Option<BTre
 /// one. Any other is returned as a calendar event.
 pub fn schedule(text: &str) -> Validated<String> {
     let text = text.to_ascii_lowercase();
-    let accepted = match text.as_str() {
-        "daily" => accept_event("0:0"),
-        "weekly" => accept_event("mon"),
+    let parsed = match text.as_str() {
+        "daily" => parse_event("0:0"),
+        "weekly" => parse_event("mon"),
         "hourly" | "monthly" | "quarterly" | "semiannually" | "yearly" | "annually" => Some(text),
         _ if is_cron_schedule(&text) => Some(text),
-        _ => accept_event(&text),
+        _ => parse_event(&text),
     };
-    accepted.ok_or_else(|| WANTED_SCHEDULE.to_owned())
+    parsed.ok_or_else(|| WANTED_SCHEDULE.to_owned())
 }
 
 /// Whether `text` is a time as `vzdump.cron` writes it. Proxmox VE 3.2 knows no other jobs
@@ -157,78 +147,87 @@ pub fn is_cron_schedule(text: &str) -> bool {
     let [minute, hour, "*", "*", days] = text.split(' ').collect::<Vec<_>>()[..] else {
         return false;
     };
-    let is_day = |day: &str| matches!(day.as_bytes(), [b'1'..=b'7']);
-    is_number(minute, &MINUTES)
-        && is_number(hour, &HOURS)
+    let is_day = |day: &str| day.len() == 1 && number_in(day, 1..=7).is_some();
+    number_in(minute, 0..=59).is_some()
+        && number_in(hour, 0..=23).is_some()
         && (days == "*" || days.split(',').all(is_day))
 }
 
-/// Accepts a calendar event in its plain spelling. It has no year, because the backups would end
-/// with that year.
-fn accept_event(text: &str) -> Option<String> {
-    let words: Vec<&str> = text.split(' ').collect();
-    let event = CalendarEvent::of(&words);
-    let fields @ [minutes, hours, days, months, _] = event.fields();
-    let weekdays = ScheduleFields::from_fields(fields, "..")?.weekdays;
-
-    let in_order = [event.weekdays, event.date, event.time];
-    let numbers = [
-        (minutes, MINUTES),
-        (hours, HOURS),
-        (days, DAYS),
-        (months, MONTHS),
-    ];
-    let is_plain = in_order.into_iter().flatten().eq(words)
-        && event.time.is_none_or(is_plain_time)
-        // Only cron lets a range begin with Sunday, as 0.
-        && event.weekdays.is_none_or(|list| has_only_weekday_names(list) && !weekdays.contains(&0))
-        && numbers.iter().all(|(field, kind)| is_plain_field(field, kind));
-    if !is_plain {
-        return None;
-    }
-
-    let weekdays = match event.weekdays {
-        Some(_) => Vec::from_iter(weekdays.iter().map(u8::to_string)).join(","),
+/// Parses `[WEEKDAYS] [[*-]MONTHS-DAYS] [[HOURS:]MINUTES]`.
+fn parse_event(text: &str) -> Option<String> {
+    let mut words = text.split(' ').peekable();
+    let weekdays = match words.next_if(|word| word.starts_with(char::is_alphabetic)) {
+        Some(list) => cron_weekdays(list)?,
         None => "*".to_owned(),
     };
-    match (
-        event.date,
-        parse_digits::<u8>(hours),
-        parse_digits::<u8>(minutes),
-    ) {
+    let date = words.next_if(|word| word.contains('-'));
+    let time = words.next().unwrap_or("0:0");
+    let (hours, minutes) = match time.split_once(':') {
+        Some(fields) => fields,
+        None if time.contains('/') => ("*", time),
+        // Proxmox would run `sun 4` at minute 4 of every hour, which is hardly meant.
+        None => return None,
+    };
+
+    let is_valid = words.count() == 0
+        && date.is_none_or(is_date)
+        && is_field(hours, 0, 23)
+        && is_field(minutes, 0, 59);
+    if !is_valid {
+        return None;
+    }
+    match (date, parse_digits::<u8>(hours), parse_digits::<u8>(minutes)) {
         (None, Some(hour), Some(minute)) => Some(format!("{minute} {hour} * * {weekdays}")),
         _ => Some(text.to_owned()),
     }
 }
 
-/// It has no seconds. Proxmox would run `sun 4` at minute 4 of every hour, which is hardly meant.
-fn is_plain_time(time: &str) -> bool {
-    let colons = time.matches(':').count();
-    colons == 1 || (colons == 0 && time.contains('/'))
-}
-
-fn has_only_weekday_names(list: &str) -> bool {
-    let is_name = |word: &str| {
+/// Turns `mon..wed,sun` into `1,2,3,7`.
+fn cron_weekdays(text: &str) -> Option<String> {
+    let index_of = |name: &str| {
         WEEKDAY_NAMES
             .split(' ')
-            .any(|name| name == word || name[..3] == *word)
+            .position(|day| day == name || day[..3] == *name)
     };
-    list.split(',')
-        .flat_map(|part| part.splitn(2, ".."))
-        .all(is_name)
+
+    let mut days = BTreeSet::new();
+    for part in text.split(',') {
+        let (first, last) = part.split_once("..").unwrap_or((part, part));
+        let indexes = index_of(first)?..=index_of(last)?;
+        if indexes.is_empty() {
+            return None;
+        }
+        days.extend(indexes.map(|index| (index + 1).to_string()));
+    }
+    Some(Vec::from_iter(days).join(","))
+}
+
+/// A date with a year is refused, because the backups would end with that year.
+fn is_date(text: &str) -> bool {
+    match text.split('-').collect::<Vec<_>>()[..] {
+        ["*", months, days] | [months, days] => is_field(months, 1, 12) && is_field(days, 1, 31),
+        _ => false,
+    }
 }
 
 /// Whether `field` is `*`, `*/STEP`, or a list of `VALUE`, `VALUE/STEP` and `FIRST..LAST`.
-fn is_plain_field(field: &str, kind: &FieldKind) -> bool {
-    field.split(',').all(|part| match part.split_once('/') {
-        Some(("*", step)) => part == field && is_number(step, kind),
-        Some((first, step)) => is_number(first, kind) && is_number(step, kind),
-        None => field == "*" || part.splitn(2, "..").all(|end| is_number(end, kind)),
+fn is_field(field: &str, min: u8, max: u8) -> bool {
+    let is_step = |step: &str| number_in(step, 1..=max).is_some();
+    if let Some(rest) = field.strip_prefix('*') {
+        return rest.is_empty() || rest.strip_prefix('/').is_some_and(is_step);
+    }
+
+    field.split(',').all(|part| {
+        if let Some((first, step)) = part.split_once('/') {
+            return number_in(first, min..=max).is_some() && is_step(step);
+        }
+        let (first, last) = part.split_once("..").unwrap_or((part, part));
+        number_in(first, min..=max).is_some_and(|first| number_in(last, first..=max).is_some())
     })
 }
 
-fn is_number(text: &str, (all, _): &FieldKind) -> bool {
-    parse_digits(text).is_some_and(|number| all.contains(&number))
+fn number_in(text: &str, range: RangeInclusive<u8>) -> Option<u8> {
+    parse_digits(text).filter(|number| range.contains(number))
 }
 
 #[cfg(test)]

@@ -31,12 +31,14 @@ impl<'a> KeyFile<'a> {
         let mut key = Self {
             runner,
             path: path.display().to_string(),
-            pem: pem.unwrap_or_default().to_owned(),
+            pem: String::new(),
         };
-        if pem.is_none() {
-            let generate = ["ecparam", "-genkey", "-noout", "-name", "prime256v1"];
-            key.pem = String::from_utf8(key.openssl(&generate, "")?)?;
-        }
+        key.pem = match pem {
+            Some(pem) => pem.to_owned(),
+            None => String::from_utf8(
+                key.openssl(&["ecparam", "-genkey", "-noout", "-name", "prime256v1"], "")?,
+            )?,
+        };
         files::write(path, &key.pem, 0o600)?;
         Ok(key)
     }
