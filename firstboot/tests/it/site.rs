@@ -143,7 +143,7 @@ fn load_case(case: &Case) -> Result<LoadedSite, Vec<Finding>> {
         .unwrap()
         .and_then(|loaded| {
             let findings = if has("tables") {
-                loaded.check_tables(&tables)
+                loaded.check_known_names(&tables.known_names())
             } else {
                 Vec::new()
             };

@@ -256,7 +256,7 @@ pub struct ProxySection {
 }
 
 /// `[acme]`. The administrator has agreed to the terms of this certificate authority.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Serialize)]
 pub struct AcmeSection {
     /// The URL of the ACME directory.
     pub directory: String,

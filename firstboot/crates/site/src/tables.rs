@@ -148,11 +148,6 @@ fn joined(names: &BTreeSet<String>) -> String {
 }
 
 impl LoadedSite {
-    /// Returns a finding for each name that an installer with these tables would refuse.
-    pub fn check_tables(&self, tables: &InstallerTables) -> Vec<Finding> {
-        self.check_known_names(&tables.known_names())
-    }
-
     /// A finding about the key at `path`, such as `nodes.machine[0].mac`.
     pub fn finding(&self, path: &str, found: String, wanted: String) -> Finding {
         let (line, column) = self.locations.of(path);

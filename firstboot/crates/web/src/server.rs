@@ -214,11 +214,6 @@ impl RunningServer {
         self.address
     }
 
-    /// Closes the port and all connections, and waits for the handlers that are running.
-    pub fn stop(self) {
-        drop(self);
-    }
-
     /// Serves for good. It returns only if the server fails.
     pub fn wait(mut self) -> Result<()> {
         self.join_thread();
@@ -235,6 +230,7 @@ impl RunningServer {
 }
 
 impl Drop for RunningServer {
+    /// Closes the port and all connections, and waits for the handlers that are running.
     fn drop(&mut self) {
         self.acceptor.abort();
         self.join_thread();

@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, HashSet};
 use std::fmt::Write;
 use std::net::Ipv4Addr;
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use anyhow::Result;
-use cias_host::files;
 use cias_host::system::Sysroot;
+use cias_host::{clock, files};
 
 use crate::schema::RouterConfig;
 
@@ -56,7 +56,7 @@ impl<'t> LeaseLine<'t> {
         (self.expiry < RESERVATION_EXPIRY).then(|| Lease {
             address: self.address,
             mac: self.mac.to_owned(),
-            expires: SystemTime::UNIX_EPOCH + Duration::from_secs(self.expiry),
+            expires: clock::from_unix(self.expiry),
         })
     }
 }

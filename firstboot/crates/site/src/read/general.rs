@@ -40,8 +40,7 @@ impl SecretsFile {
         Self {
             root_password_hash: Some(String::new()),
             secrets,
-            webhook: None,
-            given_as: None,
+            ..Self::default()
         }
     }
 }

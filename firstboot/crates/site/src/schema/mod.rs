@@ -42,6 +42,8 @@ pub struct SiteKey {
     pub example: Option<&'static str>,
     /// A warning of `cias site apply`, which completes "KEY takes effect".
     pub caveat: Option<&'static str>,
+    /// The name under which nodes report a change of this key to each other: the section and the
+    /// field of a serialised site.
     change_name: &'static str,
 }
 
@@ -92,17 +94,11 @@ impl SiteKey {
 
     /// A key whose changes are reported under `name`. `cias site apply` treats all such keys alike.
     pub fn find_by_change_name(name: &str) -> Option<&'static Self> {
-        SITE_KEYS.iter().find(|key| key.change_name() == name)
+        SITE_KEYS.iter().find(|key| key.change_name == name)
     }
 
     /// The key without its section.
     pub fn name(&self) -> &'static str {
         self.path.rsplit('.').next().unwrap_or(self.path)
-    }
-
-    /// The name under which nodes report a change of this key to each other: the section and the
-    /// field of a serialised site.
-    pub fn change_name(&self) -> &'static str {
-        self.change_name
     }
 }

@@ -70,7 +70,7 @@ fn keys_that_are_reported_under_one_name_are_applied_alike() {
         effect => (effect, key.caveat),
     };
     for key in &*SITE_KEYS {
-        let first = SiteKey::find_by_change_name(key.change_name()).unwrap();
+        let first = SiteKey::find_by_change_name(key.change_name).unwrap();
         assert_eq!(treatment(key), treatment(first), "{}", key.path);
     }
 }

@@ -150,7 +150,7 @@ fn a_stopped_server_closes_its_port_and_its_connections() {
     let open = server.send_from(1, "GET / HT");
     assert_eq!(status_and_body(&server.exchange(GET)), ("200", "ok"));
 
-    server.running.stop();
+    drop(server.running);
 
     assert_eq!(read_until_closed(open), "");
     assert!(TcpStream::connect(address).is_err());

@@ -86,7 +86,7 @@ impl<'a> KeyFile<'a> {
         let command = Command::new("openssl").args(args.iter().copied());
         self.runner
             .run(&command.args(["-out", &result]).stdin(input))?;
-        std::fs::read(&result).with_context(|| format!("reading {result}"))
+        files::read(Path::new(&result))
     }
 }
 
