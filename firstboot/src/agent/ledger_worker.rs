@@ -367,9 +367,14 @@ impl LedgerWorker {
     /// Regains quorum if this founder is the only node. A failed attempt is repeated at the next
     /// check.
     fn regain_quorum(&self, cluster: &str, members: &Members, identity: &NodeIdentity) {
-        let restorer = &self.quorum_restorer;
         record_if_failed(self.with_system(|system| {
-            restorer.restore_if_alone(system, cluster, members, self.machine_id, identity)
+            self.quorum_restorer.restore_if_alone(
+                system,
+                cluster,
+                members,
+                self.machine_id,
+                identity,
+            )
         }));
     }
 

@@ -75,8 +75,8 @@ pub(super) fn dispatch(root: &Sysroot, command: DiskCommand) -> Result<()> {
             print_report(confirm.output, &report)
         }
         DiskCommand::Remove { disk, confirm } => {
-            confirm.run(root, "disk remove", |local, confirmation| {
-                disk::remove(local, disk.trim_end_matches('/'), confirmation)
+            confirm.run(root, "disk remove", |local_node, confirmation| {
+                disk::remove(local_node, disk.trim_end_matches('/'), confirmation)
             })
         }
     }

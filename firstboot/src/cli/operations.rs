@@ -404,9 +404,10 @@ impl ConfirmArgs {
         operation: impl FnOnce(&LocalNode, Confirmation) -> Result<OperationReport>,
     ) -> Result<()> {
         let confirmation = self.confirmation();
-        let report = run_cluster_operation(root, &format!("cias {name}"), confirmation, |local| {
-            operation(local, confirmation)
-        })?;
+        let report =
+            run_cluster_operation(root, &format!("cias {name}"), confirmation, |local_node| {
+                operation(local_node, confirmation)
+            })?;
         print_report(self.output, &report)
     }
 
@@ -433,12 +434,12 @@ pub(super) fn dispatch(root: &Sysroot, operation: OperationCommand) -> Result<()
             mail,
             stay,
             confirm,
-        } => confirm.run(root, "leave", |local, confirmation| {
-            leave::run(local, mail.clone(), stay, confirmation, None)
+        } => confirm.run(root, "leave", |local_node, confirmation| {
+            leave::run(local_node, mail.clone(), stay, confirmation, None)
         }),
         OperationCommand::Remove { node, confirm } => {
-            confirm.run(root, "remove", |local, confirmation| {
-                remove::run(local, &node, confirmation)
+            confirm.run(root, "remove", |local_node, confirmation| {
+                remove::run(local_node, &node, confirmation)
             })
         }
         OperationCommand::Revert {
@@ -448,12 +449,12 @@ pub(super) fn dispatch(root: &Sysroot, operation: OperationCommand) -> Result<()
         OperationCommand::Revert {
             copy: Some(copy),
             confirm,
-        } => confirm.run(root, "revert", |local, confirmation| {
-            revert::run(local, &copy, confirmation)
+        } => confirm.run(root, "revert", |local_node, confirmation| {
+            revert::run(local_node, &copy, confirmation)
         }),
         OperationCommand::Rebuild { without, confirm } => {
-            confirm.run(root, "rebuild", |local, confirmation| {
-                rebuild::run(local, &without, confirmation)
+            confirm.run(root, "rebuild", |local_node, confirmation| {
+                rebuild::run(local_node, &without, confirmation)
             })
         }
         OperationCommand::Watch {
@@ -461,24 +462,24 @@ pub(super) fn dispatch(root: &Sysroot, operation: OperationCommand) -> Result<()
             dry_run,
             later,
             output,
-        } => run("watch", output, &|local| {
+        } => run("watch", output, &|local_node| {
             let later = Duration::from_mins(later.into());
-            watch::run(local, watcher, later, dry_run)
+            watch::run(local_node, watcher, later, dry_run)
         }),
         OperationCommand::Site(SiteCommand::Apply { file, confirm }) => {
-            confirm.run(root, "site apply", |local, confirmation| {
-                apply::run(local, &file, confirmation)
+            confirm.run(root, "site apply", |local_node, confirmation| {
+                apply::run(local_node, &file, confirmation)
             })
         }
         OperationCommand::Rotate { out, confirm } => {
-            confirm.run(root, "rotate", |local, confirmation| {
+            confirm.run(root, "rotate", |local_node, confirmation| {
                 let out = std::path::absolute(&out)?;
-                rotate::run(local, &out, confirmation)
+                rotate::run(local_node, &out, confirmation)
             })
         }
         OperationCommand::ChunkserverAuth { state, confirm } => {
-            confirm.run(root, "chunkserver-auth", |local, confirmation| {
-                chunkserver_auth::run(local, matches!(state, OnOff::On), confirmation)
+            confirm.run(root, "chunkserver-auth", |local_node, confirmation| {
+                chunkserver_auth::run(local_node, matches!(state, OnOff::On), confirmation)
             })
         }
         OperationCommand::Upgrade {
@@ -492,12 +493,12 @@ pub(super) fn dispatch(root: &Sysroot, operation: OperationCommand) -> Result<()
             stop_guests,
             confirm,
             ..
-        } => confirm.run(root, "upgrade", |local, confirmation| {
+        } => confirm.run(root, "upgrade", |local_node, confirmation| {
             let options = UpgradeOptions {
                 is_forced: force,
                 stops_guests: stop_guests,
             };
-            upgrade::run(local, package.as_deref(), options, confirmation)
+            upgrade::run(local_node, package.as_deref(), options, confirmation)
         }),
         OperationCommand::Update(args) => args.run(root),
         OperationCommand::Repair(args) => run_repair(root, &args),

@@ -14,7 +14,6 @@ use cias_health::status::NodeStatus;
 use cias_host::outcome::ErrorClass;
 use cias_host::runner::{Command, Runner};
 use cias_host::system::{Sysroot, System};
-use cias_host::text::line;
 use cias_host::{files, modes};
 use cias_machine::facts::disks::DiskSource;
 use cias_machine::install::survey::Survey;
@@ -131,7 +130,12 @@ fn fill_bundle(
     filter: &SecretFilter,
     mut bundle: BundleWriter,
 ) -> Result<Vec<ManifestEntry>> {
-    let log_progress = |item: &str| log::info!("support: {}", line(&filter.redact_text(item)));
+    let log_progress = |item: &str| {
+        log::info!(
+            "support: {}",
+            cias_host::text::line(&filter.redact_text(item))
+        );
+    };
     let runner = quiet_runner();
     let system = System::new(root.clone(), &runner);
     let source = DiskSource::of_this_server(&runner).with_root(root);
@@ -139,18 +143,24 @@ fn fill_bundle(
     log_progress("status, facts, plan and site");
     bundle.add_text("site.json", site.and_then(|site| to_json(&site)))?;
     // These three load the site file themselves, so that each has what its command would print.
-    let status = NodeStatus::read(root);
-    bundle.add_text("status.json", status.and_then(|status| to_json(&status)))?;
+    bundle.add_text(
+        "status.json",
+        NodeStatus::read(root).and_then(|status| to_json(&status)),
+    )?;
     let survey = {
         let _muted = cias_host::logging::mute();
         Survey::gather(&system, &source)
     };
     bundle.add_text("facts.json", survey.and_then(|survey| to_json(&survey)))?;
-    let planned = plan::plan(root);
-    bundle.add_text("plan.txt", planned.map(|it| plan::format_plan(&it)))?;
-    let packages = root.read_text(packages::DPKG_STATUS_FILE);
-    let versions = packages.map(|status| sources::package_versions(&status));
-    bundle.add_text("versions.txt", versions)?;
+    bundle.add_text(
+        "plan.txt",
+        plan::plan(root).map(|planned| plan::format_plan(&planned)),
+    )?;
+    bundle.add_text(
+        "versions.txt",
+        root.read_text(packages::DPKG_STATUS_FILE)
+            .map(|status| sources::package_versions(&status)),
+    )?;
 
     if let Some(print_log) = init::of(root).print_log() {
         log_progress("the system's log");

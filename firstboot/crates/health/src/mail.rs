@@ -193,11 +193,13 @@ impl HealthMailer {
         now: Duration,
     ) -> Vec<Problem> {
         let unknown_before = std::mem::take(&mut self.unknown_since);
-        let is_fault =
-            |it: &&Problem| it.state.needs_attention() && !unexamined.ids.contains(&it.id);
         let mut begun = Vec::new();
         for result in results {
-            for problem in result.problems.iter().filter(is_fault) {
+            for problem in result
+                .problems
+                .iter()
+                .filter(|it| it.state.needs_attention() && !unexamined.ids.contains(&it.id))
+            {
                 let id = &problem.id;
                 if problem.state == PromiseState::Unknown {
                     let since = unknown_before.get(id).copied().unwrap_or(now);

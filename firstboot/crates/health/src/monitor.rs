@@ -191,8 +191,11 @@ impl HealthMonitor {
         );
         state.causes.explain(&mut results, now);
 
-        let wanted: Vec<&Probe> = PROBES.iter().filter(|it| is_wanted(it)).collect();
-        results.retain(|result| wanted.iter().any(|it| it.name == result.probe));
+        results.retain(|result| {
+            PROBES
+                .iter()
+                .any(|it| it.name == result.probe && is_wanted(it))
+        });
         results
     }
 
@@ -203,7 +206,10 @@ impl HealthMonitor {
         results.retain(|result| result.promise != Promise::Cluster || !result.problems.is_empty());
         Reading::now(HealthReading {
             results,
-            view: view.into_iter().flat_map(|it| it.problems).collect(),
+            view: view
+                .into_iter()
+                .flat_map(|result| result.problems)
+                .collect(),
             covers_site: node.is_master,
             acknowledged,
         })

@@ -234,10 +234,16 @@ impl PowerCut {
 
         let here = cias_notify::local_node(root);
         let remedy = "`cias doctor` shows whether anything is still wrong";
-        let site = &node.site;
         Event {
             is_failure: !self.is_over(),
-            ..Event::report(EventKind::Power, site, &here, &subject, remedy, &lines)
+            ..Event::report(
+                EventKind::Power,
+                &node.site,
+                &here,
+                &subject,
+                remedy,
+                &lines,
+            )
         }
     }
 }

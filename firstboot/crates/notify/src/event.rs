@@ -430,7 +430,11 @@ impl Event {
 
 /// The next try of a server that was refused; a final refusal has none.
 fn next_join_attempt(is_final: bool) -> Option<String> {
-    (!is_final).then(|| "the server asks again by itself".to_owned())
+    if is_final {
+        None
+    } else {
+        Some("the server asks again by itself".to_owned())
+    }
 }
 
 /// The node that sends an event.

@@ -175,7 +175,11 @@ impl QueueSender {
 
     fn retry_due_at(&mut self, system: &System, site: &Site, now: Duration) {
         for channel in [NotifyChannel::Mail, NotifyChannel::Webhook] {
-            if self.backoffs.get(&channel).is_some_and(|it| it.until > now) {
+            if self
+                .backoffs
+                .get(&channel)
+                .is_some_and(|backoff| backoff.until > now)
+            {
                 continue;
             }
 

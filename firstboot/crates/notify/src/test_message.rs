@@ -95,7 +95,11 @@ impl NotifyTestReport {
     /// Fails unless every channel accepted the message. The class is `TryLater` only if a retry may
     /// help on every channel that failed.
     pub fn ensure_all_accepted(&self) -> Result<()> {
-        let failed = Vec::from_iter(self.channels.iter().filter(|result| !result.accepted));
+        let failed: Vec<&ChannelResult> = self
+            .channels
+            .iter()
+            .filter(|result| !result.accepted)
+            .collect();
         if failed.is_empty() {
             return Ok(());
         }
@@ -105,7 +109,10 @@ impl NotifyTestReport {
         } else {
             ErrorClass::Failed
         };
-        let names: Vec<&str> = failed.iter().map(|it| it.channel.as_str()).collect();
+        let names: Vec<&str> = failed
+            .iter()
+            .map(|result| result.channel.as_str())
+            .collect();
         Err(class.error(format!("not taken by: {}", names.join(", "))))
     }
 

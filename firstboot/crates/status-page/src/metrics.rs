@@ -7,9 +7,7 @@ use std::borrow::Cow;
 use std::fmt::{self, Display};
 
 use crate::format::json_name;
-use crate::snapshot::{
-    Disk, DiskState, Freshness, GuestState, Level, NodeState, PromiseStatus, Snapshot,
-};
+use crate::snapshot::{Disk, DiskState, Freshness, GuestState, Level, NodeState, Snapshot};
 
 pub(crate) const METRICS_CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
@@ -134,8 +132,14 @@ fn write_promises(writer: &mut GaugeWriter, snapshot: &Snapshot) -> fmt::Result 
         u8::from(snapshot.health.level == Level::Ok),
     )?;
     writer.begin("promise_state", "1 for the state that a promise is in.")?;
-    for PromiseStatus { name, state, .. } in &snapshot.promises {
-        writer.sample(&[("promise", name.as_str()), ("state", state.as_str())], 1)?;
+    for promise in &snapshot.promises {
+        writer.sample(
+            &[
+                ("promise", promise.name.as_str()),
+                ("state", promise.state.as_str()),
+            ],
+            1,
+        )?;
     }
     Ok(())
 }

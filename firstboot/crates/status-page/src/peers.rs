@@ -125,12 +125,14 @@ impl Reports {
                 result.promise = Promise::Cluster;
             }
         }
-        let reported = ReportedNode {
-            node,
-            disks,
-            health,
-        };
-        self.nodes.insert(name.clone(), reported);
+        self.nodes.insert(
+            name.clone(),
+            ReportedNode {
+                node,
+                disks,
+                health,
+            },
+        );
         Some(name)
     }
 }
@@ -177,7 +179,12 @@ impl PollTargets {
         let members = PageSettings::last(root).unwrap_or_default().members;
         let mut others: BTreeSet<_> = members.iter().map(|node| node.address).collect();
         let nodes = ClusterReading::last(root).unwrap_or_default().nodes;
-        others.extend(nodes.iter().filter(|it| it.is_online).map(|it| it.address));
+        others.extend(
+            nodes
+                .iter()
+                .filter(|node| node.is_online)
+                .map(|node| node.address),
+        );
 
         let heard = ElectionReading::fresh(root).unwrap_or_default();
         let mut master = heard.election.vip;

@@ -109,10 +109,13 @@ impl Screen {
             ));
         }
 
-        let guests = &snapshot.guests;
-        let mut counts = vec![thousands(guests.len() as u64)];
+        let mut counts = vec![thousands(snapshot.guests.len() as u64)];
         for state in GuestState::ALL {
-            let count = guests.iter().filter(|it| it.state == state).count();
+            let count = snapshot
+                .guests
+                .iter()
+                .filter(|it| it.state == state)
+                .count();
             if count > 0 {
                 counts.push(format!("{} {}", thousands(count as u64), json_name(state)));
             }

@@ -3,11 +3,9 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use cias_cluster::database::{self, SAVED_DIR};
-use cias_cluster::{membership_steps, peers};
+use cias_cluster::{database, membership_steps, peers};
 use cias_host::files;
 use cias_host::system::System;
-use cias_platform::cluster::database::MembershipFiles;
 use cias_platform::cluster::{self, conf_recovery, credentials, daemon, pvecm, stack};
 use cias_platform::guests::{commands, config};
 use cias_platform::pmxcfs::{self, BACKUP_SCHEDULE};
@@ -17,8 +15,6 @@ use cias_status_page::problem::Fix;
 use cias_storage::moosefs::daemon::MfsDaemon;
 use nix::sys::signal::Signal;
 
-use super::send_request;
-use crate::examination::DoctorRequest;
 use crate::probes::{configuration, drive_cache};
 
 pub(super) fn describe(fix: &Fix) -> String {
@@ -28,11 +24,16 @@ pub(super) fn describe(fix: &Fix) -> String {
         Fix::RestartCorosync => "restart corosync".to_owned(),
         Fix::EndSplit => "stop corosync, and start it again after a pause".to_owned(),
         Fix::RestartOrFetchFrom(node) => {
-            let fetch = describe(&Fix::FetchFrom(node.clone()));
-            format!("restart the cluster stack; if that fails, {fetch}")
+            format!(
+                "restart the cluster stack; if that fails, {}",
+                describe(&Fix::FetchFrom(node.clone()))
+            )
         }
         Fix::FetchFrom(node) => {
-            format!("keep the database below {SAVED_DIR}, and fetch that of {node}")
+            format!(
+                "keep the database below {}, and fetch that of {node}",
+                database::SAVED_DIR
+            )
         }
         Fix::FetchConfFrom(node) => {
             format!("fetch the cluster's configuration from {node}, and restart corosync")
@@ -127,8 +128,7 @@ pub fn fetch_conf(system: &System, node: &str) -> Result<()> {
     let root = &system.root;
     // A running cman would never reload a file that we have put there.
     stack::require_stoppable(root)?;
-    let peer = peers::find(root, node)?;
-    let membership: MembershipFiles = send_request(system, &peer, &DoctorRequest::LocalMembership)?;
+    let membership = super::request_local_membership(system, &peers::find(root, node)?)?;
     membership.install_newer_conf(root, &journal::read_identity(root)?.name)?;
     daemon::restart_after_absence(system)
 }
@@ -137,8 +137,7 @@ pub fn fetch_conf(system: &System, node: &str) -> Result<()> {
 /// one, an empty database can never win against theirs.
 fn fetch_database(system: &System, site: &Site, node: &str) -> Result<()> {
     let root = &system.root;
-    let peer = peers::find(root, node)?;
-    let membership: MembershipFiles = send_request(system, &peer, &DoctorRequest::Membership)?;
+    let membership = super::request_membership(system, &peers::find(root, node)?)?;
     database::replace_database(system, "doctor", Some(&membership))?;
     membership_steps::wait_for_quorum(system, &site.site.cluster_name)?;
 

@@ -64,17 +64,30 @@ fn handle_request(system: &System, request: &DoctorRequest) -> Result<Value> {
     }?)
 }
 
-/// Sends a request of a fix to a node, which may be this one. [`handle_request`] has the type of each
+fn request_fix(system: &System, peer: &ClusterPeer, fix: &Fix) -> Result<()> {
+    send_request(system, peer, &DoctorRequest::Fix(fix.clone()), FIX_TIMEOUT)
+}
+
+fn request_membership(system: &System, peer: &ClusterPeer) -> Result<MembershipFiles> {
+    send_request(system, peer, &DoctorRequest::Membership, FIX_TIMEOUT)
+}
+
+fn request_local_membership(system: &System, peer: &ClusterPeer) -> Result<MembershipFiles> {
+    send_request(system, peer, &DoctorRequest::LocalMembership, FIX_TIMEOUT)
+}
+
+/// Sends a request to a node, which may be this one. The functions above fix the type of each
 /// reply.
 fn send_request<T: serde::de::DeserializeOwned>(
     system: &System,
     peer: &ClusterPeer,
     request: &DoctorRequest,
+    timeout: Duration,
 ) -> Result<T> {
     if peer.name == journal::read_identity(&system.root)?.name {
         return Ok(serde_json::from_value(handle_request(system, request)?)?);
     }
-    remote::call(system, peer, "consult", request, FIX_TIMEOUT)
+    remote::call(system, peer, "consult", request, timeout)
 }
 
 /// `cias consult`: answers another node's doctor.
@@ -160,7 +173,11 @@ impl Diagnosis {
     }
 
     pub fn to_text(&self) -> String {
-        let mut lines = Vec::from_iter(self.fixed.iter().map(|fix| format!("done on {fix}")));
+        let mut lines: Vec<String> = self
+            .fixed
+            .iter()
+            .map(|fix| format!("done on {fix}"))
+            .collect();
         lines.extend(self.findings.iter().flat_map(lines_of));
         let pending = text::line(&self.pending.join("; "));
         match (self.findings.is_empty(), pending.is_empty()) {
@@ -267,7 +284,7 @@ fn fix_all(system: &System, site: &Site, pace: Pace, diagnosis: &mut Diagnosis) 
 
         let mut catch_up = Duration::ZERO;
         for peer in known_nodes(root)?.iter().filter(|peer| peer.name == *node) {
-            match send_request(system, peer, &DoctorRequest::Fix(fix.clone())) {
+            match request_fix(system, peer, fix) {
                 Ok(()) => {
                     diagnosis.fixed.push(description.clone());
                     catch_up = CATCH_UP_TIMEOUT;

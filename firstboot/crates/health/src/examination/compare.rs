@@ -82,7 +82,11 @@ pub(crate) fn findings(root: &Sysroot, me: &str, nodes: &[ExaminedNode]) -> Vec<
     all.extend(clock_findings(root, &answered));
     let is_majority_lost = off.len() * 2 >= nodes.len();
     all.extend(master_findings(root, me, &answered, is_majority_lost));
-    all.extend(nodes.iter().filter_map(|it| unreachable_finding(me, it)));
+    all.extend(
+        nodes
+            .iter()
+            .filter_map(|node| unreachable_finding(me, node)),
+    );
 
     all.retain(|finding| finding.node == me || !is_in_maintenance(nodes, &finding.node));
     all.sort_by_key(|finding| finding.kind);
@@ -188,8 +192,11 @@ fn split_brain(me: &str, answered: &[ReportingNode]) -> Option<Problem> {
     let message = format!(
         "{one} and {other} each write to an /etc/pve of their own: restart neither, for when they meet all changes of one side are lost"
     );
-    let finding = Problem::of_kind(FindingKind::TwoHistories, "two-histories", message);
-    Some(finding.reported_by(me).with_command(REBUILD_COMMAND))
+    Some(
+        Problem::of_kind(FindingKind::TwoHistories, "two-histories", message)
+            .reported_by(me)
+            .with_command(REBUILD_COMMAND),
+    )
 }
 
 fn database_findings(
@@ -369,8 +376,11 @@ fn version_finding(me: &str, answered: &[ReportingNode]) -> Option<Problem> {
         "the nodes have different versions of Proxmox VE: {}; a running VM may not migrate to an older one",
         versions.join("; ")
     );
-    let finding = Problem::of_kind(FindingKind::Release, PVE_VERSIONS_PROBLEM, message);
-    Some(finding.reported_by(me).with_command("cias update"))
+    Some(
+        Problem::of_kind(FindingKind::Release, PVE_VERSIONS_PROBLEM, message)
+            .reported_by(me)
+            .with_command("cias update"),
+    )
 }
 
 /// The median clock is the reference; on a tie, the Master's.

@@ -115,9 +115,11 @@ pub(crate) fn examine(
 
     let mut findings = guests::running_twice(&nodes, |kind, id| guests::owner(root, kind, id));
     findings.extend(compare::findings(root, &me.name, &nodes));
-    let mut without_vote = members_without_vote(root);
-    without_vote.retain(|finding| !compare::is_in_maintenance(&nodes, &finding.node));
-    findings.extend(without_vote);
+    findings.extend(
+        members_without_vote(root)
+            .into_iter()
+            .filter(|finding| !compare::is_in_maintenance(&nodes, &finding.node)),
+    );
     findings.sort_by_key(|finding| finding.kind);
 
     // The monitor knows what becomes of a lost node's guests.

@@ -160,8 +160,10 @@ impl Check for Backups {
         let is_own = |id: &String| {
             id.ends_with(&format!("@{me}")) && outcome.iter().flatten().any(|it| it.id == *id)
         };
-        let accounts = accounts_of_members(root)?.into_iter();
-        let alerts: BTreeSet<String> = accounts.flat_map(|(_, it)| it.alerts).collect();
+        let alerts: BTreeSet<String> = accounts_of_members(root)?
+            .into_iter()
+            .flat_map(|(_, account)| account.alerts)
+            .collect();
         self.alerts_of_others = alerts.into_iter().filter(|id| !is_own(id)).collect();
         Ok(outcome)
     }
@@ -192,8 +194,11 @@ fn check(system: &System, node: &ProbedNode) -> Result<Outcome> {
         let mailed = RecordFiles::default().read(root, Scope::Node)?;
         let mut search = BackupSearch::new(system)?;
         for (id, kind) in own_guests {
-            let all_jobs = jobs.iter().map(|(_, job)| job);
-            let own_jobs: Vec<_> = all_jobs.filter(|job| covers(job, me, id)).collect();
+            let own_jobs: Vec<_> = jobs
+                .iter()
+                .map(|(_, job)| job)
+                .filter(|job| covers(job, me, id))
+                .collect();
             let mut account = match recorded.get(&id) {
                 Some(account) => account.clone(),
                 None => inherited_account(root, id)?,
@@ -271,9 +276,10 @@ fn accounts_to_hand_over(
 
 /// The newest account that another node has for a guest, or an empty one.
 fn inherited_account(root: &Sysroot, id: u32) -> Result<GuestAccount> {
-    let mut accounts = accounts_of_members(root)?;
-    accounts.retain(|(guest, _)| *guest == id);
-    let newest = accounts.into_iter().max_by_key(|(_, it)| it.total.since);
+    let newest = accounts_of_members(root)?
+        .into_iter()
+        .filter(|(guest, _)| *guest == id)
+        .max_by_key(|(_, account)| account.total.since);
     Ok(newest.map_or_default(|(_, account)| account))
 }
 

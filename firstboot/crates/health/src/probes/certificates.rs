@@ -88,8 +88,11 @@ fn expiry_problem(path: &str, start: u64, end: u64, now: u64) -> Option<Problem>
     }
 
     let is_near = end - now < WARNING_SECONDS.min(end.saturating_sub(start) / 6);
+    if !is_near {
+        return None;
+    }
     let message = format!("the certificate {path} expires soon: renew it before {date} UTC");
-    is_near.then(|| warning(id, message))
+    Some(warning(id, message))
 }
 
 #[cfg(test)]

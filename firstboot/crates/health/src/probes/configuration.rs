@@ -36,8 +36,10 @@ pub(super) fn check_cluster_conf(system: &System, _: &ProbedNode) -> Option<Prob
     } else {
         return None;
     };
-    let finding = Problem::of_kind(FindingKind::ClusterConf, "cluster-conf", message);
-    Some(finding.with_fix(Fix::ClusterConf))
+    Some(
+        Problem::of_kind(FindingKind::ClusterConf, "cluster-conf", message)
+            .with_fix(Fix::ClusterConf),
+    )
 }
 
 /// Compares the address ledger with the cluster's list of nodes.
@@ -60,8 +62,10 @@ pub(super) fn check_half_joined(system: &System, node: &ProbedNode) -> Result<Ve
             _ => continue,
         };
         let id = format!("half-joined:{name}");
-        let finding = Problem::of_kind(FindingKind::HalfJoined, id, format!("{name} {message}"));
-        findings.push(finding.with_command(format!("cias remove {name}")));
+        findings.push(
+            Problem::of_kind(FindingKind::HalfJoined, id, format!("{name} {message}"))
+                .with_command(format!("cias remove {name}")),
+        );
     }
     Ok(findings)
 }
@@ -78,8 +82,10 @@ pub(super) fn check_ha_is_armed(system: &System, _: &ProbedNode) -> Result<Optio
         "{operation} has disarmed its HA manager, which restarts no guests: let that command finish, or run it again; \
          use the remedy only if you have given it up"
     );
-    let finding = Problem::of_kind(FindingKind::NoMaster, "ha-disarmed", message);
-    Ok(Some(finding.with_command(ha_fencing::arm_advice())))
+    Ok(Some(
+        Problem::of_kind(FindingKind::NoMaster, "ha-disarmed", message)
+            .with_command(ha_fencing::arm_advice()),
+    ))
 }
 
 /// Finds a `disarm-ha` of the administrator's, which lasts until it is undone.
@@ -122,8 +128,10 @@ pub(super) fn check_ha_resources(system: &System, node: &ProbedNode) -> Vec<Prob
         let remedy = format!(
             "ha-manager set {id} --state disabled && until ha-manager set {id} --state started; do sleep 5; done"
         );
-        let finding = Problem::of_kind(FindingKind::Service, format!("ha-error:{id}"), message);
-        findings.push(finding.with_command(remedy));
+        findings.push(
+            Problem::of_kind(FindingKind::Service, format!("ha-error:{id}"), message)
+                .with_command(remedy),
+        );
     }
     findings
 }
@@ -237,8 +245,9 @@ pub(super) fn check_backup_schedule(system: &System, node: &ProbedNode) -> Resul
             "{BACKUP_SCHEDULE_LINK} is missing, by which cron finds {BACKUP_SCHEDULE}: NO BACKUP RUNS on this node"
         );
         // That fix runs `pvecm updatecerts`, which also makes the link.
-        let finding = Problem::of_kind(FindingKind::Cron, "cron:link", message);
-        return Ok(Some(finding.with_fix(Fix::Credentials)));
+        return Ok(Some(
+            Problem::of_kind(FindingKind::Cron, "cron:link", message).with_fix(Fix::Credentials),
+        ));
     }
 
     let crontab =
@@ -253,8 +262,9 @@ pub(super) fn check_backup_schedule(system: &System, node: &ProbedNode) -> Resul
     };
     let message =
         format!("{BACKUP_SCHEDULE}: {fault}, so that cron drops the whole file: NO BACKUP RUNS");
-    let finding = Problem::of_kind(FindingKind::Cron, "cron", message);
-    Ok(Some(finding.with_fix(Fix::Cron)))
+    Ok(Some(
+        Problem::of_kind(FindingKind::Cron, "cron", message).with_fix(Fix::Cron),
+    ))
 }
 
 /// The locks that outlast their task: of a VM that hibernates, and of a container after `pct mount`.

@@ -66,7 +66,8 @@ pub(super) fn check_file_systems(system: &System, _: &ProbedNode) -> Result<Vec<
 
 /// The file systems of the system disk that the kernel has made read-only.
 fn read_only_system_mounts(mounts: &[Mount]) -> impl Iterator<Item = &'static str> {
-    let is_read_only = |point: &&str| mount_at(mounts, point).is_some_and(|it| it.is_read_only);
+    let is_read_only =
+        |point: &&str| mount_at(mounts, point).is_some_and(|mount| mount.is_read_only);
     SYSTEM_MOUNT_POINTS.into_iter().filter(is_read_only)
 }
 

@@ -46,7 +46,11 @@ fn repair(configuration: &str, moosefs_storages: &BTreeSet<String>) -> RepairedC
 
     for line in configuration.split_inclusive('\n') {
         is_in_snapshot |= line.starts_with('[');
-        let setting = line.split_once(':').filter(|_| !is_in_snapshot);
+        let setting = if is_in_snapshot {
+            None
+        } else {
+            line.split_once(':')
+        };
 
         match setting.map(|(key, value)| (key, value.trim())) {
             Some((key, drive)) if is_drive(key) && uses_direct_io(drive, moosefs_storages) => {
@@ -102,8 +106,12 @@ fn uses_direct_io(drive: &str, moosefs_storages: &BTreeSet<String>) -> bool {
 /// The ids of the storages whose directory is on `MooseFS`.
 fn moosefs_storages(root: &Sysroot) -> BTreeSet<String> {
     let mut all = storage::parse_storage_cfg(&root.read_trimmed(STORAGE_CFG).unwrap_or_default());
-    let is_on_moosefs = |path: &String| Path::new(path).starts_with(MOOSEFS_MOUNT_POINT);
-    all.retain(|_, storage| storage.properties.get("path").is_some_and(is_on_moosefs));
+    all.retain(|_, storage| {
+        storage
+            .properties
+            .get("path")
+            .is_some_and(|path| Path::new(path).starts_with(MOOSEFS_MOUNT_POINT))
+    });
     all.into_keys().collect()
 }
 

@@ -64,22 +64,28 @@ pub(super) fn check_host_name(system: &System, node: &ProbedNode) -> Result<Opti
     let message = format!(
         "its host name is not {name}, or /etc/hosts does not lead from that to {address}: pmxcfs will not start; the remedy also writes the network's files again"
     );
-    let finding = Problem::of_kind(FindingKind::HostName, "host-name", message)
-        .with_command("cias run --stage identity --again");
-    Ok(Some(finding))
+    Ok(Some(
+        Problem::of_kind(FindingKind::HostName, "host-name", message)
+            .with_command("cias run --stage identity --again"),
+    ))
 }
 
 pub(super) fn check_multicast(system: &System, node: &ProbedNode) -> Option<Problem> {
     let root = &system.root;
-    let site = &node.site;
     let group = cluster::of(root)
         .driver
-        .multicast_group(&site.site.cluster_name)?;
+        .multicast_group(&node.site.site.cluster_name)?;
 
     // The probe's port is taken while this node enrols another one, or runs a doctor itself.
-    let timeout = node.pace.response_timeout();
-    let outcome = probe::probe_within(&site.secrets.key, group, node.identity.address, timeout);
-    if outcome.ok()?.passes() {
+    let Ok(outcome) = probe::probe_within(
+        &node.site.secrets.key,
+        group,
+        node.identity.address,
+        node.pace.response_timeout(),
+    ) else {
+        return None;
+    };
+    if outcome.passes() {
         return None;
     }
 

@@ -57,8 +57,10 @@ impl Check for WithGrace {
         let view = ElectorView::read_fresh(root);
         let members = peers::all(root)?;
         let mut unheard = Unheard::default();
-        let is_expected = |it: &&ClusterPeer| !it.in_maintenance && it.name != node.identity.name;
-        for peer in members.iter().filter(is_expected) {
+        for peer in members
+            .iter()
+            .filter(|it| !it.in_maintenance && it.name != node.identity.name)
+        {
             let name = peer.name.clone();
             match &view {
                 Some(view) if view.is_reachable(&name) => {}
@@ -117,8 +119,12 @@ pub(super) fn check_reachable(
     if !unheard.never_heard.is_empty()
         && let Some(members) = Members::read(root)?
     {
-        let is_offline = |name: &&String| !members.is_online(name);
-        names.extend(unheard.never_heard.iter().filter(is_offline));
+        names.extend(
+            unheard
+                .never_heard
+                .iter()
+                .filter(|name| !members.is_online(name)),
+        );
     }
 
     let problem = |name: &String| unreachable(name, &describe_guests(root, node, name));
@@ -157,8 +163,10 @@ pub(super) fn check_master(
     } else {
         format!("{}, and {message}", describe_unreachable(&unheard.lost))
     };
-    let problem = Problem::of_kind(FindingKind::NoMaster, NO_MASTER_PROBLEM, message);
-    Ok(vec![problem.with_command("cias doctor")])
+    Ok(vec![
+        Problem::of_kind(FindingKind::NoMaster, NO_MASTER_PROBLEM, message)
+            .with_command("cias doctor"),
+    ])
 }
 
 /// The Master as this node hears it. The monitor and the node's report to the doctor both go by this.
@@ -209,8 +217,13 @@ pub(crate) fn describe_no_master(root: &Sysroot) -> String {
 
 pub(super) fn check_witness(system: &System, _: &ProbedNode) -> Option<Problem> {
     let witness = ElectionStatus::read(&system.root)?.witness?;
-    let address = witness.address;
-    let message =
-        format!("the witness at {address} is unreachable: check that `cias witness` runs there");
-    (!witness.is_heard).then(|| warning("witness", message))
+    if witness.is_heard {
+        return None;
+    }
+
+    let message = format!(
+        "the witness at {} is unreachable: check that `cias witness` runs there",
+        witness.address
+    );
+    Some(warning("witness", message))
 }

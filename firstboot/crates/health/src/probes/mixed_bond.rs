@@ -18,12 +18,16 @@ const ROUND_DURATION: Duration = Duration::from_millis(200);
 pub(super) fn check_mixed_bond(system: &System, node: &ProbedNode) -> Result<Vec<Problem>> {
     let root = &system.root;
     let (strays, symptom) = if bond::is_active_backup(root) {
-        let strays = probe_standby_nics(system, node)?;
-        (strays, "receives no broadcast from the active NIC")
+        (
+            probe_standby_nics(system, node)?,
+            "receives no broadcast from the active NIC",
+        )
     } else {
         let status = root.read_trimmed(&format!("/proc/net/bonding/{BOND}"));
-        let strays = outside_active_aggregator(&status.unwrap_or_default());
-        (strays, "is not in the active LACP group")
+        (
+            outside_active_aggregator(&status.unwrap_or_default()),
+            "is not in the active LACP group",
+        )
     };
 
     let finding = |nic: &String| {

@@ -16,8 +16,11 @@ pub(super) fn check_version(system: &System, _: &ProbedNode) -> Result<Option<Pr
     let message = format!(
         "{problem}: run `cias upgrade cias-moosefs_*.deb` on one node, with the package of this release; `dpkg -i` and a reboot would skip its comparison of copies"
     );
-    let finding = Problem::of_kind(FindingKind::Mount, "moosefs-version", message);
-    Ok(Some(finding))
+    Ok(Some(Problem::of_kind(
+        FindingKind::Mount,
+        "moosefs-version",
+        message,
+    )))
 }
 
 fn describe_problem(root: &Sysroot) -> Result<Option<String>> {

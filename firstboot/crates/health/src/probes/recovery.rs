@@ -27,7 +27,9 @@ pub(super) fn check_hold(system: &System, node: &ProbedNode) -> Option<Problem> 
         return None;
     }
     let reason = hold::explanation(&system.root, &node.site)?;
-    let problem = Problem::of_kind(FindingKind::Mount, RECOVERY_PROBLEM, reason)
-        .with_state(PromiseState::Failed);
-    Some(problem.with_command("cias recover --dry-run"))
+    Some(
+        Problem::of_kind(FindingKind::Mount, RECOVERY_PROBLEM, reason)
+            .with_state(PromiseState::Failed)
+            .with_command("cias recover --dry-run"),
+    )
 }

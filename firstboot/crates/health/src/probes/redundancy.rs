@@ -50,7 +50,10 @@ struct Growth {
 
 impl Growth {
     fn observe(&mut self, member_count: usize) {
-        if self.member_count.is_some_and(|it| it < member_count) {
+        if self
+            .member_count
+            .is_some_and(|before| before < member_count)
+        {
             self.grown_at = Some(clock::monotonic());
         }
         self.member_count = Some(member_count);

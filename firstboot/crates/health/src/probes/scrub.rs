@@ -41,8 +41,10 @@ pub(super) fn check(system: &System, node: &ProbedNode) -> Result<Vec<Problem>> 
     }
     if record.failed_runs >= FAILED_RUNS_UNTIL_WARNING {
         let message = format!("the scrub cannot compare the copies: {}", record.last_error);
-        let problem = Problem::of_kind(FindingKind::Chunks, SCRUB_PROBE, message);
-        problems.push(problem.with_command("cias watch scrub"));
+        problems.push(
+            Problem::of_kind(FindingKind::Chunks, SCRUB_PROBE, message)
+                .with_command("cias watch scrub"),
+        );
     }
     Ok(problems)
 }

@@ -175,8 +175,13 @@ pub(super) fn check_thin_pools(system: &System, _: &ProbedNode) -> Result<Outcom
     }
     let status = Command::new("dmsetup").args(["status", "--target", "thin-pool", "--noflush"]);
     let output = system.runner.run(&status.timeout(DMSETUP_TIMEOUT))?;
-    let problems = output.stdout.lines().filter_map(thin_pool_problem);
-    Ok(Some(problems.collect()))
+    Ok(Some(
+        output
+            .stdout
+            .lines()
+            .filter_map(thin_pool_problem)
+            .collect(),
+    ))
 }
 
 /// A line is `NAME: START LENGTH thin-pool TRANSACTION USED/METADATA USED/DATA ROOT MODE ...`.

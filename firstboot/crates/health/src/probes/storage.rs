@@ -47,8 +47,10 @@ fn find_hang(system: &System, node: &ProbedNode, point: &str, id: &str) -> Optio
     let message = format!(
         "{point} does not answer, and all that use it wait; the remedy acts if another node reads it, and loses what is not yet written"
     );
-    let problem = Problem::of_kind(FindingKind::Mount, id, message);
-    Some(problem.with_command("cias watch mounts; cias watch mounts --later 3"))
+    Some(
+        Problem::of_kind(FindingKind::Mount, id, message)
+            .with_command("cias watch mounts; cias watch mounts --later 3"),
+    )
 }
 
 pub(super) fn check_nas_mounts(system: &System, node: &ProbedNode) -> Vec<Problem> {
@@ -68,7 +70,9 @@ pub(super) fn check_old_mount(system: &System, _: &ProbedNode) -> Option<Problem
 /// Gives the doctor the cause of failing writes, under their id.
 pub(super) fn check_moosefs_mount(system: &System, node: &ProbedNode) -> Result<Option<Problem>> {
     let root = &system.root;
-    let is_mounted = shared_mounts(root).contains(&MOOSEFS_MOUNT_POINT.to_owned());
+    let is_mounted = shared_mounts(root)
+        .iter()
+        .any(|point| point == MOOSEFS_MOUNT_POINT);
     let problem = if is_mounted {
         find_hang(system, node, MOOSEFS_MOUNT_POINT, WRITE_PROBE)
     } else if detect::installed_dialect(root)?.is_none()
@@ -108,14 +112,17 @@ pub(super) fn check_metalogger(system: &System, node: &ProbedNode) -> Result<Opt
         Some(_) => return Ok(None),
     };
     let message = format!("its metalogger {fault}: a takeover has one copy less to choose from");
-    let problem = Problem::of_kind(FindingKind::Metalogger, "metalogger", message);
-    Ok(Some(problem.with_fix(Fix::Metalogger)))
+    Ok(Some(
+        Problem::of_kind(FindingKind::Metalogger, "metalogger", message).with_fix(Fix::Metalogger),
+    ))
 }
 
 pub(super) fn check_kept_out_chunkserver(system: &System, _: &ProbedNode) -> Option<Problem> {
     let why = rival::quarantine_warning(&system.root)?;
-    let finding = Problem::of_kind(FindingKind::RivalChunks, "rival-chunks", why);
-    Some(finding.with_command("cias rival-chunks"))
+    Some(
+        Problem::of_kind(FindingKind::RivalChunks, "rival-chunks", why)
+            .with_command("cias rival-chunks"),
+    )
 }
 
 /// Only the Master runs this check, for all nodes.

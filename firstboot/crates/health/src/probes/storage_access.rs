@@ -39,7 +39,12 @@ pub(super) fn check(system: &System, node: &ProbedNode) -> Result<Vec<Problem>> 
 }
 
 fn open_storage(site: &Site) -> Problem {
-    let networks = Vec::from_iter(site.moosefs.networks.iter().map(ToString::to_string));
+    let networks: Vec<_> = site
+        .moosefs
+        .networks
+        .iter()
+        .map(ToString::to_string)
+        .collect();
     let message = format!(
         "the storage is open, so any machine in {} can read and delete all disks on MooseFS: \
          finish the upgrade, which closes it, or set moosefs.closed = false to accept that",

@@ -1,7 +1,7 @@
 //! What waits for the administrator to finish it: a command, a hook, a maintenance, or set-aside disks.
 
 use anyhow::Result;
-use cias_cluster::peers::{self, ClusterPeer};
+use cias_cluster::peers;
 use cias_guests::set_aside;
 use cias_guests::takeover::site_maintenance;
 use cias_hooks::HookState;
@@ -127,27 +127,37 @@ pub(super) fn check_update(system: &System, node: &ProbedNode) -> Result<Option<
 
 /// A maintenance of the whole site, which is easily forgotten.
 pub(super) fn check_site_maintenance(system: &System, _: &ProbedNode) -> Option<Problem> {
+    if !site_maintenance::is_active(&system.root) {
+        return None;
+    }
     let message =
         "the site is in maintenance, so that no guest of a failed node is started elsewhere";
-    let problem = Problem::of_kind(
-        FindingKind::SiteMaintenance,
-        SITE_MAINTENANCE_PROBLEM,
-        message,
+    Some(
+        Problem::of_kind(
+            FindingKind::SiteMaintenance,
+            SITE_MAINTENANCE_PROBLEM,
+            message,
+        )
+        .with_command("cias maintenance off --site"),
     )
-    .with_command("cias maintenance off --site");
-    site_maintenance::is_active(&system.root).then_some(problem)
 }
 
 /// A node's maintenance is pending, so a forgotten one becomes a warning.
 pub(super) fn check_maintenance(system: &System, _: &ProbedNode) -> Result<Vec<Problem>> {
-    let mut peers = peers::all(&system.root)?;
-    peers.retain(|peer| peer.in_maintenance);
-    let problem = |ClusterPeer { name, .. }| {
+    let mut problems = Vec::new();
+    for peer in peers::all(&system.root)?
+        .iter()
+        .filter(|it| it.in_maintenance)
+    {
+        let name = &peer.name;
         let message =
             format!("{name} is still out of service: `cias maintenance off` there ends that");
-        super::pending(format!("{MAINTENANCE_PROBLEM}:{name}"), message)
-    };
-    Ok(peers.into_iter().map(problem).collect())
+        problems.push(super::pending(
+            format!("{MAINTENANCE_PROBLEM}:{name}"),
+            message,
+        ));
+    }
+    Ok(problems)
 }
 
 /// The hooks that have failed or were interrupted: each node reports its own, and the Master those

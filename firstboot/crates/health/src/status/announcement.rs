@@ -1,6 +1,7 @@
 //! Broadcasts this server's progress, for the status pages and `cias-builder watch`.
 
 use std::net::{Ipv4Addr, UdpSocket};
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 use cias_machine::facts::ServerFacts;
@@ -8,7 +9,7 @@ use cias_site::{STATUS_PAGE_PORT, Site};
 use cias_status_page::announcement::Announcement;
 use nix::sys::socket::{setsockopt, sockopt};
 
-pub(super) const ANNOUNCEMENT_SECONDS: u64 = 2;
+pub(super) const ANNOUNCEMENT_INTERVAL: Duration = Duration::from_secs(2);
 
 pub(super) fn broadcast(announcement: &Announcement, site: &Site, interface: &str) -> Result<()> {
     let datagram = announcement.encode(&site.secrets.key)?;

@@ -4,7 +4,6 @@
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
-use std::time::Duration;
 
 use anyhow::Result;
 use cias_host::runner::{Command, Runner};
@@ -18,20 +17,37 @@ use cias_status_page::announcement::Announcement;
 use cias_status_page::readings::ServerProgress;
 use cias_status_page::snapshot::{Setup, SetupStep};
 
-use super::announcement::{self, ANNOUNCEMENT_SECONDS};
+use super::announcement::{self, ANNOUNCEMENT_INTERVAL};
 
-const STEP_COUNT: usize = 3;
+#[derive(Clone, Copy)]
+enum InstallStep {
+    PrepareDisk = 1,
+    RunInstaller,
+    Reboot,
+}
 
-fn at_step(number: usize, name: &str) -> Setup {
-    Setup {
-        stage: Setup::INSTALL_STAGE.to_owned(),
-        step: Some(SetupStep {
-            number,
-            count: STEP_COUNT,
-            name: name.to_owned(),
-        }),
-        reason: None,
-        has_failed: false,
+impl InstallStep {
+    const COUNT: usize = Self::Reboot as usize;
+
+    fn name(self) -> &'static str {
+        match self {
+            Self::PrepareDisk => "choose and clear the system disk",
+            Self::RunInstaller => "install Proxmox VE",
+            Self::Reboot => "reboot",
+        }
+    }
+
+    fn as_setup(self) -> Setup {
+        Setup {
+            stage: Setup::INSTALL_STAGE.to_owned(),
+            step: Some(SetupStep {
+                number: self as usize,
+                count: Self::COUNT,
+                name: self.name().to_owned(),
+            }),
+            reason: None,
+            has_failed: false,
+        }
     }
 }
 
@@ -62,7 +78,7 @@ impl InstallAnnouncer {
             }
         }
 
-        let setup = Arc::new(Mutex::new(at_step(1, "choose and clear the system disk")));
+        let setup = Arc::new(Mutex::new(InstallStep::PrepareDisk.as_setup()));
         let powers_off = site.install.power_off;
         let broadcaster = Broadcaster {
             site,
@@ -86,11 +102,11 @@ impl InstallAnnouncer {
                 setup.reason = Some(format!("about to erase {disks}"));
             }
             InstallProgress::Installing(line) => {
-                *setup = at_step(2, "install Proxmox VE");
+                *setup = InstallStep::RunInstaller.as_setup();
                 setup.reason = Some(line.to_owned());
             }
             InstallProgress::Installed => {
-                *setup = at_step(STEP_COUNT, "reboot");
+                *setup = InstallStep::Reboot.as_setup();
                 if self.powers_off {
                     setup.reason =
                         Some("installed and powered off: power it on to go on".to_owned());
@@ -149,11 +165,10 @@ struct Broadcaster {
 
 impl Broadcaster {
     fn run_until_disconnected(&self, receiver: &Receiver<()>) {
-        let interval = Duration::from_secs(ANNOUNCEMENT_SECONDS);
         let mut errors = RepeatedError::default();
         loop {
             errors.observe_expected(&self.broadcast());
-            if receiver.recv_timeout(interval) != Err(RecvTimeoutError::Timeout) {
+            if receiver.recv_timeout(ANNOUNCEMENT_INTERVAL) != Err(RecvTimeoutError::Timeout) {
                 return errors.observe_expected(&self.broadcast());
             }
         }
@@ -161,20 +176,26 @@ impl Broadcaster {
 
     /// An interface that fails does not keep the others silent.
     fn broadcast(&self) -> Result<()> {
-        let setup = self.setup.lock().unwrap_or_else(PoisonError::into_inner);
+        let setup = self
+            .setup
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone();
         let progress = ServerProgress {
             name: self.mac.clone(),
             address: None,
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            setup: Some(setup.clone()),
+            setup: Some(setup),
         };
-        drop(setup);
         let announcement = Announcement::new(&self.mac, progress);
 
         let mut result = Ok(());
         for interface in &self.interfaces {
-            let sent = announcement::broadcast(&announcement, &self.site, interface);
-            result = result.and(sent);
+            result = result.and(announcement::broadcast(
+                &announcement,
+                &self.site,
+                interface,
+            ));
         }
         result
     }

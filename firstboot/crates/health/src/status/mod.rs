@@ -174,8 +174,10 @@ impl NodeStatus {
         let status = Self::from_journal(&journal, is_journal_locked(root));
         let waiting_for = waiting_reason(root, status.state);
         let agent = runtime::read(root)?;
-        let stop_reason = agent.as_ref().and_then(|it| it.published.stopped.as_ref());
-        let mut status = status.with_stop_reason(stop_reason.map(String::as_str));
+        let stop_reason = agent
+            .as_ref()
+            .and_then(|agent| agent.published.stopped.as_deref());
+        let mut status = status.with_stop_reason(stop_reason);
 
         if is_diskless(root) {
             status.warnings.push(DISKLESS_WARNING.to_owned());
@@ -233,9 +235,13 @@ impl NodeStatus {
     /// The status that follows from a journal. `is_running` tells whether a process holds the
     /// journal's lock.
     pub fn from_journal(journal: &JournalState, is_running: bool) -> Self {
-        let is_done = |name| journal.stage(name).is_some_and(|it| it.progress.is_done());
-        let stages = [journal::IDENTITY_STAGE, journal::PROVISION_STAGE];
-        let unfinished = stages.into_iter().find(|name| !is_done(name));
+        let unfinished = [journal::IDENTITY_STAGE, journal::PROVISION_STAGE]
+            .into_iter()
+            .find(|name| {
+                !journal
+                    .stage(name)
+                    .is_some_and(|stage| stage.progress.is_done())
+            });
         let stage = unfinished.and_then(|name| journal.stage(name));
         let overall = match (unfinished, stage.map(|stage| stage.progress)) {
             (None, _) => OverallState::Done,
@@ -247,7 +253,7 @@ impl NodeStatus {
         };
 
         let identity = journal.identity.as_ref();
-        let steps = journal.stages.iter().flat_map(|stage| &stage.steps);
+
         Self {
             schema: 1,
             version: env!("CARGO_PKG_VERSION"),
@@ -259,7 +265,12 @@ impl NodeStatus {
             stage: unfinished.map(ToOwned::to_owned),
             step: stage.and_then(current_step),
             error: stage.and_then(|stage| stage.reason.clone()),
-            warnings: steps.flat_map(|step| step.warnings.clone()).collect(),
+            warnings: journal
+                .stages
+                .iter()
+                .flat_map(|stage| &stage.steps)
+                .flat_map(|step| step.warnings.clone())
+                .collect(),
             remedy: remedy_for(overall),
             stages: journal.stages.clone(),
             nic_summary: journal.nic_summary.clone(),
@@ -309,7 +320,9 @@ impl NodeStatus {
     /// This node's name and the state of its setup, for `cias status` and the banner.
     pub(crate) fn headline(&self) -> String {
         let name = self.fqdn.as_deref().unwrap_or("a node without a name");
-        let address = self.address.map_or_default(|it| format!(", {it}"));
+        let address = self
+            .address
+            .map_or_default(|address| format!(", {address}"));
         let step = match &self.step {
             Some(step) if self.state != OverallState::Waiting => {
                 let stage = self.stage.as_deref().unwrap_or("a stage");
@@ -392,7 +405,10 @@ fn waiting_reason(root: &Sysroot, state: OverallState) -> Option<String> {
 }
 
 fn current_step(stage: &StageRecord) -> Option<CurrentStep> {
-    let index = stage.steps.iter().position(|it| !it.progress.is_done())?;
+    let index = stage
+        .steps
+        .iter()
+        .position(|step| !step.progress.is_done())?;
     Some(CurrentStep {
         number: index + 1,
         step_count: stage.steps.len(),

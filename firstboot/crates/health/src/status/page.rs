@@ -29,26 +29,32 @@ const NICENESS: i32 = 10;
 /// How often the page's processes check their settings, and whether their program was replaced.
 pub(super) const SETTINGS_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Returns the lock and the log that the server and the collector each hold while they run.
-///
-/// Call this before any thread is started: each inherits its priority.
-pub(super) fn start_process(
-    root: &Sysroot,
-    command: &str,
-) -> Result<(Flock<File>, Option<LogScope>)> {
-    let command_line = format!("cias {command}");
-    root.require_root(&command_line)?;
-    files::create_dir(&root.path(RUN_DIR), 0o755)?;
-    files::create_dir(&root.path(READINGS_DIR), 0o755)?;
+/// What the server and the collector each hold while they run.
+pub(super) struct PageProcess {
+    _lock: Flock<File>,
+    _log: Option<LogScope>,
+}
 
-    let busy = || format!("`{command_line}` runs already: init keeps it running");
-    let lock = files::try_lock(&root.path(&format!("{RUN_DIR}/{command}.lock")), busy)?;
-    // A node whose disk has become read-only needs its page most.
-    let log = cias_platform::command::open_log(&root.path(STATUS_PAGE_LOG))
-        .inspect_err(|error| log::warn!("{error:#}"))
-        .ok();
-    rustix::process::nice(NICENESS).context("lowering the priority")?;
-    Ok((lock, log))
+impl PageProcess {
+    /// Call this before any thread is started: each inherits its priority.
+    pub(super) fn start(root: &Sysroot, command: &str) -> Result<Self> {
+        let command_line = format!("cias {command}");
+        root.require_root(&command_line)?;
+        files::create_dir(&root.path(RUN_DIR), 0o755)?;
+        files::create_dir(&root.path(READINGS_DIR), 0o755)?;
+
+        let busy = || format!("`{command_line}` runs already: init keeps it running");
+        let lock = files::try_lock(&root.path(&format!("{RUN_DIR}/{command}.lock")), busy)?;
+        // A node whose disk has become read-only needs its page most.
+        let log = cias_platform::command::open_log(&root.path(STATUS_PAGE_LOG))
+            .inspect_err(|error| log::warn!("{error:#}"))
+            .ok();
+        rustix::process::nice(NICENESS).context("lowering the priority")?;
+        Ok(Self {
+            _lock: lock,
+            _log: log,
+        })
+    }
 }
 
 /// The URL of the page that this node serves at `address`, unless the page is turned off.
@@ -71,7 +77,7 @@ pub(super) fn publish_token(root: &Sysroot, token: &PageToken) -> Result<()> {
 
 /// Serves the page until the program is replaced.
 pub fn serve(root: &Sysroot, address: Option<SocketAddrV4>) -> Result<()> {
-    let _process = start_process(root, "status-page")?;
+    let _process = PageProcess::start(root, "status-page")?;
     let marker = root.path(VIEWED_MARKER);
     files::write(&marker, "\n", 0o644)?;
     // Only a test starts the server as another user.

@@ -106,7 +106,7 @@ fn stage_line(stage: &StageRecord) -> String {
     let resumed = stage
         .resumed
         .as_ref()
-        .map_or_default(|it| format!(", {it}"));
+        .map_or_default(|resumed| format!(", {resumed}"));
     format!(
         "{}: {} of {} steps done{resumed}",
         stage.name,
@@ -121,6 +121,6 @@ fn vip_line(vip: &VipStatus) -> String {
     let objection = vip
         .objection
         .as_ref()
-        .map_or_default(|it| format!(": {it}"));
+        .map_or_default(|reason| format!(": {reason}"));
     format!("the Master's address {address} is {location}{objection}")
 }

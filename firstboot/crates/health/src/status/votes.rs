@@ -270,8 +270,12 @@ impl ElectionStatus {
     pub(super) fn from_view(view: &ElectorView, report: &FailoverReport) -> Self {
         let is_reachable = |id| view.reachable().any(|(other, _)| other == id);
         let Some(voter_set) = &view.voter_set else {
-            let members = report.members.iter().flatten();
-            let unheard = members.filter(|id| !is_reachable(**id)).count();
+            let unheard = report
+                .members
+                .iter()
+                .flatten()
+                .filter(|id| !is_reachable(**id))
+                .count();
             let mut warnings = Vec::new();
             if unheard > 0 {
                 warnings.push(format!("no election daemon is heard of {unheard} of the nodes: `cias status` there shows why"));

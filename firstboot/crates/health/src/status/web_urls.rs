@@ -19,11 +19,16 @@ pub(crate) fn read(
     vip: Option<Ipv4Addr>,
     own: Option<Ipv4Addr>,
 ) -> Vec<String> {
-    let online = nodes.iter().filter(|row| row.online);
-    let mut addresses: Vec<Ipv4Addr> = online.map(|row| row.address).collect();
-    if addresses.is_empty() {
-        addresses = fallback_addresses(site, vip, own);
-    }
+    let online: Vec<Ipv4Addr> = nodes
+        .iter()
+        .filter(|row| row.online)
+        .map(|row| row.address)
+        .collect();
+    let addresses = if online.is_empty() {
+        fallback_addresses(site, vip, own)
+    } else {
+        online
+    };
 
     let mut urls: Vec<String> = addresses.into_iter().map(web_console_url).collect();
     let text = root.read_text(&network_conf_path()).unwrap_or_default();

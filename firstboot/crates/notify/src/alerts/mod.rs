@@ -108,8 +108,10 @@ fn is_alert_coming(root: &Sysroot, waited: Duration) -> bool {
     let Some(health) = HealthReading::fresh(root) else {
         return false;
     };
-    let problems = health.view.iter();
-    let losses = problems.filter(|it| it.name() == UNREACHABLE_PROBLEM);
+    let losses = health
+        .view
+        .iter()
+        .filter(|it| it.name() == UNREACHABLE_PROBLEM);
     match losses.map(|it| Duration::from_secs(it.age_seconds)).min() {
         Some(age) => age < LOSS_ALERTED_AFTER,
         None => waited < LOSS_PUBLISHED_AFTER,

@@ -69,7 +69,10 @@ pub(super) fn health(
     let count_at = |level| findings.iter().filter(|it| it.level == level).count() as u64;
     let errors = count_at(Level::Error);
     let warnings = count_at(Level::Warning);
-    let busy = nodes.iter().filter(|it| it.level == Level::Busy).count() as u64;
+    let busy = nodes
+        .iter()
+        .filter(|node| node.level == Level::Busy)
+        .count() as u64;
 
     let in_state = |state| promises.iter().filter(move |it| it.state == state);
     let pending: Vec<_> = in_state(PromiseState::Pending)

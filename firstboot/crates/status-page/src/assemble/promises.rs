@@ -59,8 +59,11 @@ impl<'a> SiteResults<'a> {
                 node => (node, promise, problem),
             })
         });
-        let seen = self.view.iter();
-        reported.chain(seen.map(|it| (it.node.as_str(), Promise::Cluster, it)))
+        reported.chain(
+            self.view
+                .iter()
+                .map(|it| (it.node.as_str(), Promise::Cluster, it)),
+        )
     }
 
     pub(super) fn has_failure(&self, name: &str) -> bool {

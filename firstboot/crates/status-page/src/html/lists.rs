@@ -69,8 +69,10 @@ fn guest_badges(snapshot: &Snapshot, states: &[StateCount]) -> Vec<StateCount> {
     };
 
     let mut badges = states.to_vec();
-    let unknown = json_name(GuestState::Unknown);
-    if let Some(unknown) = badges.iter_mut().find(|it| it.state == unknown) {
+    if let Some(unknown) = badges
+        .iter_mut()
+        .find(|it| it.state == json_name(GuestState::Unknown))
+    {
         unknown.count -= stranded.count;
     }
     badges.push(stranded);
@@ -78,8 +80,10 @@ fn guest_badges(snapshot: &Snapshot, states: &[StateCount]) -> Vec<StateCount> {
 }
 
 fn unreachable_nodes(snapshot: &Snapshot) -> Vec<&String> {
-    let nodes = snapshot.nodes.iter();
-    let lost = nodes.filter(|it| it.state == NodeState::Unreachable);
+    let lost = snapshot
+        .nodes
+        .iter()
+        .filter(|it| it.state == NodeState::Unreachable);
     lost.map(|node| &node.name).collect()
 }
 
@@ -159,8 +163,12 @@ impl<'a> DiskList<'a> {
                 used_percent: used_percent(disk.size_bytes, disk.free_bytes),
             }));
         }
-        let is_mounted = |disk: &Disk| disk.state == DiskState::Mounted;
-        rows.sort_by_key(|row| (is_mounted(row.disk), Reverse(row.used_percent)));
+        rows.sort_by_key(|row| {
+            (
+                row.disk.state == DiskState::Mounted,
+                Reverse(row.used_percent),
+            )
+        });
 
         let pagination = Pagination::apply(&mut rows, query, limit);
         Self { rows, pagination }

@@ -98,11 +98,26 @@ fn the_json_schema_has_each_field_with_its_type() {
 #[test]
 fn a_state_has_one_name_in_the_json_the_metrics_and_the_manual() {
     let manual = read_docs("reference/status-page.md");
-    let nodes = NodeState::ALL.map(|state| (json_name(state), serde_json::json!(state)));
-    let guests = GuestState::ALL.map(|state| (json_name(state), serde_json::json!(state)));
+    let nodes = [
+        "online",
+        "installing",
+        "joining",
+        "starting",
+        "failed",
+        "maintenance",
+        "unreachable",
+        "absent",
+    ];
+    let guests = ["running", "stopped", "frozen", "unknown"];
 
-    for (name, in_json) in nodes.into_iter().chain(guests) {
-        assert_eq!(in_json, name);
+    assert_eq!(serde_json::json!(NodeState::ALL), serde_json::json!(nodes));
+    assert_eq!(NodeState::ALL.map(json_name), nodes);
+    assert_eq!(
+        serde_json::json!(GuestState::ALL),
+        serde_json::json!(guests)
+    );
+    assert_eq!(GuestState::ALL.map(json_name), guests);
+    for name in nodes.into_iter().chain(guests) {
         assert!(manual.contains(&format!("`{name}`")), "{name}");
     }
 }

@@ -130,11 +130,14 @@ fn obstacle_to_start(
         return Some(doubt);
     }
 
-    let mut own = findings.iter().filter(|finding| finding.node == me);
-    if own.clone().any(calls_for_start) {
+    let own: Vec<&Problem> = findings
+        .iter()
+        .filter(|finding| finding.node == me)
+        .collect();
+    if own.iter().any(|finding| calls_for_start(finding)) {
         return None;
     }
-    Some(match own.next() {
+    Some(match own.first() {
         Some(cause) => cause.message.clone(),
         None => "the doctor finds no need".to_owned(),
     })

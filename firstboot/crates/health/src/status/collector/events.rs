@@ -45,9 +45,14 @@ impl EventLog {
             Some(events) => events,
             None => self.read_earlier_events(root),
         };
-        let path_of = |name| format!("{EVENT_SPOOL_DIR}/{name}");
-        let paths: Vec<String> = names.iter().map(path_of).collect();
-        for event in paths.iter().filter_map(|it| root.read_json::<Event>(it)) {
+        let paths: Vec<_> = names
+            .iter()
+            .map(|name| format!("{EVENT_SPOOL_DIR}/{name}"))
+            .collect();
+        for event in paths
+            .iter()
+            .filter_map(|path| root.read_json::<Event>(path))
+        {
             // A takeover that is under way needs the disk itself.
             self.has_unsaved_events |= event.level != Level::Busy;
             merge_events(&mut events, [event]);

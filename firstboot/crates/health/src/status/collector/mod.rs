@@ -25,8 +25,8 @@ use cias_state::repeated_error::RepeatedError;
 use cias_status_page::readings::{NodeReading, Published, VIEWED_MARKER};
 
 use self::settings::SiteLoader;
-use super::announcement::ANNOUNCEMENT_SECONDS;
-use super::page::{self, SETTINGS_POLL_INTERVAL};
+use super::announcement::ANNOUNCEMENT_INTERVAL;
+use super::page::{PageProcess, SETTINGS_POLL_INTERVAL};
 use crate::monitor::HealthMonitor;
 
 /// A pause lasts this many times the processor time of the reading before it, so that a large
@@ -41,7 +41,7 @@ const VIEW_LIFETIME: Duration = Duration::from_secs(30);
 
 /// Collects until the program is replaced.
 pub fn run(root: &Sysroot) -> Result<()> {
-    let _process = page::start_process(root, "status-collector")?;
+    let _process = PageProcess::start(root, "status-collector")?;
     let mut loader = SiteLoader::default();
     let mut errors = RepeatedError::default();
     let sources = Sources {
@@ -58,15 +58,39 @@ pub fn run(root: &Sysroot) -> Result<()> {
     };
     follow_site();
 
-    sources.spawn_with("this node", ANNOUNCEMENT_SECONDS, node::ThisNode::collect);
-    sources.spawn_with("the election", 1, election::ElectionWatcher::collect);
-    sources.spawn_with("the events", 1, events::EventLog::collect);
-    sources.spawn_with("arriving servers", 1, arrivals::ArrivalListener::collect);
-    sources.spawn("the disks", 15, disks::collect);
-    sources.spawn("the cluster's nodes", 3, cluster::collect_nodes);
-    sources.spawn_with("the cluster's guests", 5, cluster::ClusterGuests::collect);
-    sources.spawn("MooseFS", 5, storage::collect_moosefs);
-    sources.spawn_with("the backups", 5, storage::Backups::collect);
+    sources.spawn_with("this node", ANNOUNCEMENT_INTERVAL, node::ThisNode::collect);
+    sources.spawn_with(
+        "the election",
+        Duration::from_secs(1),
+        election::ElectionWatcher::collect,
+    );
+    sources.spawn_with(
+        "the events",
+        Duration::from_secs(1),
+        events::EventLog::collect,
+    );
+    sources.spawn_with(
+        "arriving servers",
+        Duration::from_secs(1),
+        arrivals::ArrivalListener::collect,
+    );
+    sources.spawn("the disks", Duration::from_secs(15), disks::collect);
+    sources.spawn(
+        "the cluster's nodes",
+        Duration::from_secs(3),
+        cluster::collect_nodes,
+    );
+    sources.spawn_with(
+        "the cluster's guests",
+        Duration::from_secs(5),
+        cluster::ClusterGuests::collect,
+    );
+    sources.spawn("MooseFS", Duration::from_secs(5), storage::collect_moosefs);
+    sources.spawn_with(
+        "the backups",
+        Duration::from_secs(5),
+        storage::Backups::collect,
+    );
 
     while !startup::is_executable_replaced() {
         std::thread::sleep(SETTINGS_POLL_INTERVAL);
@@ -87,25 +111,24 @@ impl Sources {
     fn spawn_with<State: Default + Send + 'static>(
         &self,
         subject: &'static str,
-        interval_seconds: u64,
+        interval: Duration,
         collect: fn(&mut State, &Sysroot, &Site) -> Result<()>,
     ) {
         let mut state = State::default();
         let collect = move |root: &Sysroot, site: &Site| collect(&mut state, root, site);
-        self.spawn(subject, interval_seconds, collect);
+        self.spawn(subject, interval, collect);
     }
 
     /// Reads a source in a thread that ends with the process. `subject` names it in the log, and
-    /// `interval_seconds` is the shortest pause between two readings.
+    /// `interval` is the shortest pause between two readings.
     fn spawn(
         &self,
         subject: &'static str,
-        interval_seconds: u64,
+        interval: Duration,
         mut collect: impl FnMut(&Sysroot, &Site) -> Result<()> + Send + 'static,
     ) {
         let root = self.root.clone();
         let site = Arc::clone(&self.site);
-        let interval = Duration::from_secs(interval_seconds);
         std::thread::spawn(move || {
             let mut errors = RepeatedError::default();
             loop {
@@ -140,7 +163,8 @@ fn has_finished_setup(root: &Sysroot) -> bool {
 fn read_settled_node(root: &Sysroot) -> Option<NodeReading> {
     let node = NodeReading::fresh(root)?;
     let setup = node.progress.setup.as_ref();
-    setup.is_none_or(|it| it.has_failed).then_some(node)
+    let is_settled = setup.is_none_or(|setup| setup.has_failed);
+    is_settled.then_some(node)
 }
 
 /// Notices whether somebody watches the page of any node. Only changes of the marker's time count,
