@@ -1,9 +1,8 @@
 //! Starts the periodic tasks that each subject lists.
 
-use cias_cluster::last_cluster;
+use cias_health::is_unpaused_member;
 use cias_host::system::Sysroot;
 use cias_site::Site;
-use cias_state::pause;
 use cias_state::periodic::Task;
 
 /// Starts the tasks that every site has. They run even while the site file cannot be read.
@@ -28,8 +27,4 @@ fn start_all(root: &Sysroot, tasks: Vec<Task>) {
     for task in tasks {
         task.start(root, is_unpaused_member);
     }
-}
-
-fn is_unpaused_member(root: &Sysroot) -> bool {
-    last_cluster::read(root).is_some() && pause::ensure_not_paused(root).is_ok()
 }

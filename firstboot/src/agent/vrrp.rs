@@ -65,13 +65,8 @@ impl VrrpListener {
         if let Some(conflict) = self.conflicts.try_iter().last() {
             self.last_conflict = Some((conflict, Instant::now()));
         }
-        if self
-            .last_conflict
-            .as_ref()
-            .is_some_and(|(_, heard_at)| heard_at.elapsed() >= CONFLICT_EXPIRY)
-        {
-            self.last_conflict = None;
-        }
+        self.last_conflict
+            .take_if(|(_, heard_at)| heard_at.elapsed() >= CONFLICT_EXPIRY);
         self.last_conflict
             .as_ref()
             .map(|(conflict, _)| conflict.clone())

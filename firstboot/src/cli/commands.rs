@@ -108,7 +108,7 @@ pub fn dispatch(cli: Cli) -> Result<()> {
         }),
         Command::StartOver => print_line(&start_over::run(&root)?),
         Command::Support { out, json } => {
-            let written = support::write_support_bundle(&support::SupportOptions { root, out })?;
+            let written = support::write_support_bundle(&root, out)?;
             print(json, &written, || support::bundle_path_line(&written))
         }
         Command::Simulate(options) => simulate(&options),

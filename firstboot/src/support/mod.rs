@@ -33,14 +33,6 @@ pub(crate) use bundle::ManifestEntry;
 /// How long `/etc/pve` may take to answer.
 const PMXCFS_TIMEOUT: Duration = Duration::from_secs(5);
 
-#[derive(Clone, Debug)]
-pub struct SupportOptions {
-    /// Where the files are; `/` except in tests.
-    pub root: Sysroot,
-    /// Where the bundle is written; by default below `/root`.
-    pub out: Option<PathBuf>,
-}
-
 #[derive(Clone, Debug, Serialize)]
 pub struct WrittenBundle {
     /// The version of this JSON format.
@@ -52,18 +44,16 @@ pub struct WrittenBundle {
     pub(crate) manifest: Vec<ManifestEntry>,
 }
 
-/// Writes the bundle. Whatever is missing is listed in it and is no error.
-pub fn write_support_bundle(options: &SupportOptions) -> Result<WrittenBundle> {
-    options.root.require_root("cias support")?;
-    let (root, pmxcfs_error) = root_without_hanging_pmxcfs(&options.root);
+/// Writes the bundle to `out`, by default below `/root`. Whatever is missing is listed in it and is
+/// no error.
+pub fn write_support_bundle(root: &Sysroot, out: Option<PathBuf>) -> Result<WrittenBundle> {
+    root.require_root("cias support")?;
+    let (root, pmxcfs_error) = root_without_hanging_pmxcfs(root);
     let name = bundle_name(
         root.read_trimmed("/proc/sys/kernel/hostname").as_deref(),
         SystemTime::now(),
     );
-    let path = options
-        .out
-        .clone()
-        .unwrap_or_else(|| root.path("/root").join(format!("{name}.tar.gz")));
+    let path = out.unwrap_or_else(|| root.path("/root").join(format!("{name}.tar.gz")));
     if path.symlink_metadata().is_ok() {
         return Err(ErrorClass::Refused.error(format!(
             "{} already exists: name another file with --out, or remove it",

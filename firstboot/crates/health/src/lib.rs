@@ -26,9 +26,17 @@ mod tracker;
 pub mod testing;
 
 use anyhow::{Context, Result};
+use cias_cluster::last_cluster;
 use cias_host::system::Sysroot;
+use cias_state::pause;
 use cias_status_page::promises::{HealthReading, ProbeResult, Promise, PromiseState, problems_in};
 use cias_status_page::readings::Published;
+
+/// Whether work in the background may use `/etc/pve`. A join and a rebuild unmount it, which an open
+/// file could hinder.
+pub fn is_unpaused_member(root: &Sysroot) -> bool {
+    last_cluster::read(root).is_some() && pause::ensure_not_paused(root).is_ok()
+}
 
 /// This node's results as the monitor has just published them.
 pub fn read_fresh(root: &Sysroot) -> Result<HealthReading> {

@@ -9,14 +9,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use anyhow::Result;
-use cias_cluster::{last_cluster, peers};
+use cias_cluster::peers;
 use cias_guests::takeover::site_maintenance;
 use cias_host::system::{Sysroot, System};
 use cias_host::{clock, logging};
 use cias_platform::pmxcfs;
 use cias_platform::programs::quiet_runner;
 use cias_site::Site;
-use cias_state::pause;
 use cias_state::repeated_error::RepeatedError;
 use cias_status_page::problem::NO_QUORUM_PROBLEM;
 use cias_status_page::promises::{HealthReading, ProbeResult, Problem, Promise, PromiseState};
@@ -99,8 +98,7 @@ impl HealthMonitor {
     /// Reads this node's role and progress again. After an error nothing is probed or published.
     pub(crate) fn follow_node(&self, site: Option<Arc<Site>>) -> Result<()> {
         let root = &self.root;
-        let is_member =
-            last_cluster::read(root).is_some() && pause::ensure_not_paused(root).is_ok();
+        let is_member = crate::is_unpaused_member(root);
         let node = site
             .filter(|_| is_member)
             .map(|site| ProbedNode::read(root, site).map(Arc::new))

@@ -18,7 +18,7 @@ use cias_platform::json_file::{JsonFile, Lenient};
 use cias_platform::pmxcfs;
 use cias_state::engine;
 use cias_status_page::promises::HealthReading;
-use cias_status_page::readings::Reading;
+use cias_status_page::readings::Published;
 use serde::{Deserialize, Serialize};
 
 use crate::probes::ProbedNode;
@@ -86,7 +86,7 @@ pub(crate) struct PowerCutWatcher {
 impl PowerCutWatcher {
     pub(crate) fn new(root: &Sysroot) -> Self {
         Self {
-            is_first_collector: Reading::<HealthReading>::read_last(root).is_none(),
+            is_first_collector: HealthReading::last(root).is_none(),
             has_quorum_since: None,
         }
     }

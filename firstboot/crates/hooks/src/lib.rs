@@ -273,8 +273,7 @@ fn why_postponed(root: &Sysroot, me: &str) -> Result<Option<&'static str>> {
 }
 
 fn is_master(root: &Sysroot) -> Result<bool> {
-    let role = step_journal::read(root)?.and_then(|state| state.role);
-    Ok(MasterRole::of(root, role).is_master())
+    Ok(MasterRole::read(root)?.is_master())
 }
 
 fn members(root: &Sysroot) -> Result<Vec<NodeRow>> {

@@ -80,7 +80,7 @@ pub(super) fn dispatch(system: &System, command: CertificateCommand) -> Result<(
             for warning in &outcome.warnings {
                 log::warn!("{warning}");
             }
-            print(output.json, &outcome, || outcome.to_string())
+            super::print_display(output.json, &outcome)
         }
         CertificateCommand::List(output) => {
             let list = certificates::list(&system.root)?;

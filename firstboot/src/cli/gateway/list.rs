@@ -19,10 +19,9 @@ pub(super) fn print_entries(root: &Sysroot, reading: &ReadArgs) -> Result<()> {
     load::load(&path.display().to_string(), &contents)?;
 
     let entries = entries::list(&contents)?;
-    if reading.output.json {
-        return print(true, &json!({"entries": entries}), String::new);
-    }
-    print(false, &(), || render(&entries))
+    print(reading.output.json, &json!({"entries": entries}), || {
+        render(&entries)
+    })
 }
 
 fn render(entries: &[Entry]) -> String {

@@ -65,15 +65,15 @@ fn handle_request(system: &System, request: &DoctorRequest) -> Result<Value> {
 }
 
 fn request_fix(system: &System, peer: &ClusterPeer, fix: &Fix) -> Result<()> {
-    send_request(system, peer, &DoctorRequest::Fix(fix.clone()), FIX_TIMEOUT)
+    send_request(system, peer, &DoctorRequest::Fix(fix.clone()))
 }
 
 fn request_membership(system: &System, peer: &ClusterPeer) -> Result<MembershipFiles> {
-    send_request(system, peer, &DoctorRequest::Membership, FIX_TIMEOUT)
+    send_request(system, peer, &DoctorRequest::Membership)
 }
 
 fn request_local_membership(system: &System, peer: &ClusterPeer) -> Result<MembershipFiles> {
-    send_request(system, peer, &DoctorRequest::LocalMembership, FIX_TIMEOUT)
+    send_request(system, peer, &DoctorRequest::LocalMembership)
 }
 
 /// Sends a request to a node, which may be this one. The functions above fix the type of each
@@ -82,12 +82,11 @@ fn send_request<T: serde::de::DeserializeOwned>(
     system: &System,
     peer: &ClusterPeer,
     request: &DoctorRequest,
-    timeout: Duration,
 ) -> Result<T> {
     if peer.name == journal::read_identity(&system.root)?.name {
         return Ok(serde_json::from_value(handle_request(system, request)?)?);
     }
-    remote::call(system, peer, "consult", request, timeout)
+    remote::call(system, peer, "consult", request, FIX_TIMEOUT)
 }
 
 /// `cias consult`: answers another node's doctor.

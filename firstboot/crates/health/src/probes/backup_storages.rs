@@ -99,7 +99,7 @@ fn mount_point(storage: &Storage) -> Option<&str> {
     if ["cephfs", "cifs", "glusterfs", "nfs"].contains(&storage.kind.as_str()) {
         return storage.directory();
     }
-    match storage.properties.get("is_mountpoint")?.as_str() {
+    match storage.property("is_mountpoint")? {
         "0" | "no" | "off" | "false" => None,
         point if point.starts_with('/') => Some(point),
         _ => storage.directory(),

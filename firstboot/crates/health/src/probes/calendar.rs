@@ -46,7 +46,7 @@ impl Schedule {
 
 /// Such as `2026-01-31 02:00`.
 pub(super) fn format_local_time(time: u64) -> String {
-    humantime::format_rfc3339_seconds(clock::from_unix(time)).to_string()[..16].replace('T', " ")
+    clock::format_time(time)[..16].replace('T', " ")
 }
 
 #[cfg(test)]

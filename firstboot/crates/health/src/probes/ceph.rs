@@ -17,7 +17,7 @@ use cias_platform::{capabilities, pmxcfs};
 use cias_state::shared_storage::SharedStorage;
 use cias_status_page::problem::CEPH_SETUP_PROBLEM;
 use cias_status_page::promises::{HealthReading, Problem, Promise, PromiseState};
-use cias_status_page::readings::Reading;
+use cias_status_page::readings::{Published, Reading};
 use cias_storage::ceph::health::{ACCESS_PROBE, CephView, NodePresence, write_problem};
 use cias_storage::ceph::noout;
 use cias_storage::ceph::placement::Placement;
@@ -213,9 +213,10 @@ pub(super) struct CutOffFromCeph(RecordFiles);
 
 impl Check for CutOffFromCeph {
     fn run(&mut self, system: &System, node: &ProbedNode) -> Result<Outcome> {
-        let reading = Reading::<HealthReading>::read_last(&system.root);
-        let mut results = reading.into_iter().flat_map(|it| it.value.results);
-        let Some(access) = results.find(|it| it.probe == ACCESS_PROBE) else {
+        let results = HealthReading::last(&system.root)
+            .unwrap_or_default()
+            .results;
+        let Some(access) = results.iter().find(|it| it.probe == ACCESS_PROBE) else {
             return Ok(None);
         };
         let has_no_answer = access

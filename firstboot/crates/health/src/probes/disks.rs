@@ -94,7 +94,7 @@ pub(super) fn check_system_ext3(system: &System, node: &ProbedNode) -> Option<Pr
 pub(super) fn check_mounted(system: &System, node: &ProbedNode) -> Result<Vec<Problem>> {
     let mounts = mounts::all(&system.root);
     let mut points = disks::data_mount_points(&system.root)?;
-    points.retain(|point| mounts.iter().all(|mount| mount.point != *point));
+    points.retain(|point| mount_at(&mounts, point).is_none());
 
     let problem = |point: &String| {
         if node.is_setting_up {

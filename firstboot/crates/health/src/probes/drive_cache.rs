@@ -108,8 +108,7 @@ fn moosefs_storages(root: &Sysroot) -> BTreeSet<String> {
     let mut all = storage::parse_storage_cfg(&root.read_trimmed(STORAGE_CFG).unwrap_or_default());
     all.retain(|_, storage| {
         storage
-            .properties
-            .get("path")
+            .property("path")
             .is_some_and(|path| Path::new(path).starts_with(MOOSEFS_MOUNT_POINT))
     });
     all.into_keys().collect()

@@ -45,7 +45,7 @@ pub(super) fn check_active(system: &System, node: &ProbedNode) -> Result<Outcome
     let storages = config::read_storages(root)?;
     let reported = storage_status::reported(root, me, Some(clock::unix_now()));
 
-    let results = crate::read_fresh(root).map_or(Vec::new(), |it| it.results);
+    let results = crate::read_fresh(root).unwrap_or_default().results;
     let find_problem = |probes: &[&str], states: &[PromiseState]| {
         let results = results.iter().filter(|it| probes.contains(&&*it.probe));
         let mut problems = results.flat_map(|it| &it.problems);
@@ -128,7 +128,7 @@ fn is_watched(root: &Sysroot, me: &str, name: &str, storage: &Storage) -> Result
     }
     let is_of_site =
         is_own_ceph_storage(storage) || (is_moosefs_storage(storage) && is_moosefs_mounted(root));
-    let content = storage.properties.get("content");
+    let content = storage.property("content");
     if is_of_site && (name == FILE_SYSTEM || content.is_none_or(|it| it.contains("images"))) {
         return Ok(true);
     }

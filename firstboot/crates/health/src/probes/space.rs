@@ -15,6 +15,7 @@ use cias_storage::moosefs::chunks::{ChunkserverUsage, MetadataClient};
 use cias_storage::moosefs::full;
 use nix::sys::statvfs::statvfs;
 
+use super::disks::mount_at;
 use super::{CachedMetadataClient, Check, Outcome, ProbedNode, failed, warning};
 
 /// The file systems that Proxmox VE puts on the system disk, and what fails when each is full.
@@ -105,7 +106,7 @@ pub(super) fn check_file_systems(system: &System, _: &ProbedNode) -> Result<Vec<
     let mounts = mounts::all(&system.root);
     let mut problems = Vec::new();
     for (point, effect) in FILE_SYSTEMS {
-        if mounts.iter().all(|mount| mount.point != point) {
+        if mount_at(&mounts, point).is_none() {
             continue;
         }
 
@@ -124,7 +125,7 @@ pub(super) fn check_file_systems(system: &System, _: &ProbedNode) -> Result<Vec<
 
     // Another probe reports a data disk that is not mounted or cannot be read.
     for point in disks::data_mount_points(&system.root)? {
-        if mounts.iter().any(|mount| mount.point == point)
+        if mount_at(&mounts, &point).is_some()
             && let Ok(space) = SpaceUsage::measure(&system.root, &point)
             && let Some((_, shortage)) = space.shortage()
         {

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context, Result};
-use cias_cluster::{last_cluster, ledger_store};
+use cias_cluster::ledger_store;
 use cias_election::founder::ledger::LedgerState;
 use cias_host::system::Sysroot;
 use cias_platform::cluster::members::Members;
@@ -12,17 +12,13 @@ use cias_platform::guests::GuestKind;
 use cias_platform::guests::list::{GuestList, ListedGuest};
 use cias_platform::guests::settings::GuestSettings;
 use cias_site::Site;
-use cias_state::pause;
 use cias_status_page::readings::{ClusterReading, GuestsReading, LedgerNode, Reading};
 use cias_status_page::snapshot::{Guest, GuestType};
 
-/// A join and a rebuild unmount `/etc/pve`, which an open file could hinder.
-fn may_read_pmxcfs(root: &Sysroot) -> bool {
-    last_cluster::read(root).is_some() && pause::ensure_not_paused(root).is_ok()
-}
+use crate::is_unpaused_member;
 
 pub(super) fn collect_nodes(root: &Sysroot, site: &Site) -> Result<()> {
-    if !may_read_pmxcfs(root) {
+    if !is_unpaused_member(root) {
         return Ok(());
     }
     let ledger = ledger_store::read(root)?;
@@ -54,7 +50,7 @@ pub(super) struct ClusterGuests {
 
 impl ClusterGuests {
     pub(super) fn collect(&mut self, root: &Sysroot, _: &Site) -> Result<()> {
-        if !may_read_pmxcfs(root) {
+        if !is_unpaused_member(root) {
             return Ok(());
         }
         let listed = GuestList::read(root)?.ids;

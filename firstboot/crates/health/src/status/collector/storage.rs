@@ -119,7 +119,7 @@ fn add_storage(
         }
     }
 
-    let content = storage.properties.get("content");
+    let content = storage.property("content");
     if let Some(path) = storage.directory()
         && content.is_some_and(|it| it.contains("backup"))
         && (VolumeLocation::of(storage) != VolumeLocation::Local
