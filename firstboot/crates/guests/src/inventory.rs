@@ -231,9 +231,14 @@ pub fn of_dead_node(
 /// Finds the newest archive of a guest that is down and has a local disk. Only file names are read:
 /// the restore checks the content.
 pub fn look_up_archive(root: &Sysroot, guest: &mut Guest) {
-    let GuestConfig { kind, id, .. } = guest.config;
+    let GuestConfig {
+        kind,
+        id,
+        disk_sharing,
+        ..
+    } = guest.config;
     if guest.state == GuestState::Down
-        && guest.config.disk_sharing != DiskSharing::Shared
+        && disk_sharing != DiskSharing::Shared
         && let Some(path) = archive::newest(root, kind, id, guest.is_gateway)
     {
         // A replication job could also replace its replica with the restored disk.

@@ -12,7 +12,7 @@ use cias_site::gateway::GatewayKind;
 use cias_state::periodic::Task;
 
 use crate::gateway::restart::{CRASH_CHECK_INTERVAL, GatewayRestarter};
-use crate::gateway::{expiry, monitor, sync_router_members};
+use crate::gateway::{duties, expiry, monitor};
 use crate::ha::storage_outage::HaRestarter;
 use crate::ha::{dead_mount, ha_resources, reset_mail};
 use crate::outlook;
@@ -105,7 +105,7 @@ pub fn of_site(site: &Site, time_scale: u32) -> Vec<Task> {
             "gateway-members",
             GATEWAY_CHECK_INTERVAL,
             site.clone(),
-            |site, node| sync_router_members(node.root, site),
+            |site, node| duties::sync_router_members(node.root, site),
         )
         .only_if(is_appliance),
         Task::with(

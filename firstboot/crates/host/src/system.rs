@@ -129,8 +129,11 @@ impl Sysroot {
 
     /// The sorted names in a directory; empty if it is missing or unreadable.
     pub fn list_dir(&self, absolute: &str) -> Vec<String> {
-        let entries = std::fs::read_dir(self.path(absolute));
-        sorted_names(entries.into_iter().flatten().flatten())
+        let entries = std::fs::read_dir(self.path(absolute))
+            .into_iter()
+            .flatten()
+            .flatten();
+        sorted_names(entries)
     }
 
     /// Parses a JSON file; `None` only if it is missing.
@@ -163,7 +166,9 @@ impl Sysroot {
     /// The last component of what a symbolic link points to.
     pub fn link_target_name(&self, absolute: &str) -> Option<String> {
         let target = std::fs::read_link(self.path(absolute)).ok()?;
-        Some(target.file_name()?.to_string_lossy().into_owned())
+        target
+            .file_name()
+            .map(|name| name.to_string_lossy().into_owned())
     }
 
     /// Whether the process in `pid_file` is running outside any container, and is called `name`.
@@ -212,8 +217,10 @@ impl Sysroot {
 }
 
 fn sorted_names(entries: impl IntoIterator<Item = DirEntry>) -> Vec<String> {
-    let name_of = |entry: DirEntry| entry.file_name().to_string_lossy().into_owned();
-    let mut names: Vec<String> = entries.into_iter().map(name_of).collect();
+    let mut names: Vec<String> = entries
+        .into_iter()
+        .map(|entry| entry.file_name().to_string_lossy().into_owned())
+        .collect();
     names.sort();
     names
 }

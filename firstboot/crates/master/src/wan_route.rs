@@ -66,10 +66,19 @@ impl WanRoute {
         }
 
         let router = self.router.to_string();
-        let default_route = ip("route")
-            .args(["replace", "default", "via", &router, "dev", BRIDGE])
-            .args(["src", &wan_address, "table", WAN_TABLE]);
-        runner.run(&default_route)?;
+        let default = [
+            "replace",
+            "default",
+            "via",
+            &router,
+            "dev",
+            BRIDGE,
+            "src",
+            &wan_address,
+            "table",
+            WAN_TABLE,
+        ];
+        runner.run(&ip("route").args(default))?;
 
         let sources = rule_sources(&runner.run(&ip("rule").arg("show"))?.stdout);
         let mut has_rule = false;
@@ -81,8 +90,15 @@ impl WanRoute {
             }
         }
         if !has_rule {
-            let rule = ip("rule").args(["add", "from", &wan_address, "table", WAN_TABLE]);
-            runner.run(&rule.args(["priority", WAN_TABLE]))?;
+            runner.run(&ip("rule").args([
+                "add",
+                "from",
+                &wan_address,
+                "table",
+                WAN_TABLE,
+                "priority",
+                WAN_TABLE,
+            ]))?;
         }
         Ok(())
     }

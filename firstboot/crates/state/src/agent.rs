@@ -194,8 +194,13 @@ fn parse_and_validate(bytes: &[u8], hardware: &HardwareId) -> Result<AgentStateF
 
 /// The server's MAC addresses and serial number, for a message.
 pub fn list_hardware_ids(hardware: &HardwareId) -> String {
-    let ids = hardware.macs.iter().chain(&hardware.serial);
-    ids.map(String::as_str).collect::<Vec<_>>().join(", ")
+    let ids: Vec<&str> = hardware
+        .macs
+        .iter()
+        .chain(&hardware.serial)
+        .map(String::as_str)
+        .collect();
+    ids.join(", ")
 }
 
 /// Accepts another server's file, after an administrator confirmed that its system disk moved here

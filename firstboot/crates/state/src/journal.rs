@@ -259,7 +259,9 @@ impl JournalState {
 /// Explains a read-only file system, the one error here that an administrator can do something
 /// about.
 fn explain_read_only_error(root: &Sysroot, error: anyhow::Error) -> anyhow::Error {
-    if error.downcast_ref().map(std::io::Error::kind) != Some(ErrorKind::ReadOnlyFilesystem) {
+    let is_read_only =
+        error.downcast_ref().map(std::io::Error::kind) == Some(ErrorKind::ReadOnlyFilesystem);
+    if !is_read_only {
         return error;
     }
 

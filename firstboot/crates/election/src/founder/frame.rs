@@ -285,20 +285,26 @@ fn split_frame(bytes: &[u8]) -> Option<(FrameHeader, &[u8], &[u8])> {
     let version = reader.byte()?;
     let kind = reader.byte()?;
     let total = usize::from(reader.read_u16()?);
-    let header = FrameHeader {
-        version,
-        kind,
-        tag: reader.array()?,
-        from: MachineId(reader.array()?),
-        nonce: Nonce(reader.read_u64()?),
-    };
+    let tag = reader.array()?;
+    let from = MachineId(reader.array()?);
+    let nonce = Nonce(reader.read_u64()?);
 
     if !(HEADER_SIZE + SIGNATURE_SIZE..=MAX_FRAME_SIZE).contains(&total) {
         return None;
     }
 
     let (signed, signature) = bytes.get(..total)?.split_at(total - SIGNATURE_SIZE);
-    Some((header, signed, signature))
+    Some((
+        FrameHeader {
+            version,
+            kind,
+            tag,
+            from,
+            nonce,
+        },
+        signed,
+        signature,
+    ))
 }
 
 impl FrameBody {

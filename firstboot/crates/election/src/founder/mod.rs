@@ -94,7 +94,12 @@ pub fn random_nonces() -> Result<NonceSource> {
             .chain_update(secret)
             .chain_update(count.to_be_bytes())
             .finalize();
-        Nonce(u64::from_be_bytes(std::array::from_fn(|at| digest[at])))
+        Nonce(
+            digest
+                .iter()
+                .take(8)
+                .fold(0, |sum, byte| sum << 8 | u64::from(*byte)),
+        )
     }))
 }
 

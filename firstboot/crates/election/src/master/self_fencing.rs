@@ -187,8 +187,9 @@ impl FencingState {
     }
 
     fn is_exempt(&self) -> bool {
-        let policy = self.policy_in_force.as_ref();
-        policy.is_some_and(|policy| policy.is_exempt)
+        self.policy_in_force
+            .as_ref()
+            .is_some_and(|policy| policy.is_exempt)
     }
 
     /// May this guest run now? `quorate_at` is when the node last had quorum in Proxmox VE.

@@ -171,7 +171,11 @@ fn assess(
 
     // Only some defects are a reason to hand the role over. `cias rebuild` takes `/etc/pve` apart
     // on purpose.
-    let unplanned_etc_pve = etc_pve.filter(|_| pause::ensure_not_paused(root).is_ok());
+    let unplanned_etc_pve = if etc_pve.is_some() && pause::ensure_not_paused(root).is_ok() {
+        etc_pve
+    } else {
+        None
+    };
     let acute_defect = disk
         .or(unplanned_etc_pve)
         .or(hang_within(STEP_ASIDE_AFTER_HANG));
@@ -247,7 +251,10 @@ fn disk_defect(root: &Sysroot, was_full: bool) -> Option<NodeDefect> {
     if was_full {
         needed *= 2;
     }
-    (free_bytes(root)? < needed).then_some(NodeDefect::DiskFull)
+    match free_bytes(root) {
+        Some(free) if free < needed => Some(NodeDefect::DiskFull),
+        _ => None,
+    }
 }
 
 /// Can one more copy of the metadata be written?

@@ -53,7 +53,7 @@ type RecentVersions = VecDeque<(Duration, MetadataPosition)>;
 fn take_settled(versions: &mut RecentVersions) -> MetadataPosition {
     let mut settled = MetadataPosition::default();
     while let Some((_, version)) =
-        versions.pop_front_if(|(at, _)| clock::since(*at) >= MAX_REPLICATION_LAG)
+        versions.pop_front_if(|(reached_at, _)| clock::since(*reached_at) >= MAX_REPLICATION_LAG)
     {
         settled = version;
     }

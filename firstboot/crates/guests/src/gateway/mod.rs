@@ -4,6 +4,7 @@
 
 mod dhcp;
 pub mod discard;
+pub mod duties;
 pub mod expiry;
 mod import;
 pub mod monitor;
@@ -20,18 +21,12 @@ pub mod vm;
 use std::cell::RefCell;
 
 use anyhow::Result;
-use cias_cluster::peers;
-use cias_gateway::edit::SiteHost;
-use cias_gateway::store;
 use cias_gateway::vm::GATEWAY_VM_ID;
 use cias_host::outcome::ErrorClass;
-use cias_host::system::{Sysroot, System};
-use cias_platform::cluster::liveness;
+use cias_host::system::System;
 use cias_platform::guests::local;
 use cias_site::Site;
 use cias_site::gateway::GatewayKind;
-use cias_state::journal;
-use cias_state::role::MasterRole;
 use cias_state::step::{Step, StepFinding};
 
 use self::setup::{SetupStep, SetupTask};
@@ -64,25 +59,6 @@ pub fn steps(site: &Site) -> Vec<Box<dyn Step>> {
     }
     steps.push(setup(SetupTask::Backup));
     steps
-}
-
-/// Updates the nodes and NAS servers that `router.toml` lists, if this node is the Master.
-pub(crate) fn sync_router_members(root: &Sysroot, site: &Site) -> Result<()> {
-    let role = journal::read(root)?.and_then(|state| state.role);
-    let host = |name, address| SiteHost { name, address };
-    let peers = peers::all(root)?.into_iter();
-    let nodes: Vec<SiteHost> = peers.map(|it| host(it.name, it.address)).collect();
-    // An empty list means that the nodes are unknown. Using it would remove all their entries.
-    if nodes.is_empty() || !MasterRole::of(root, role).is_master() || !liveness::is_writable(root) {
-        return Ok(());
-    }
-
-    let servers = site.nas.iter();
-    let nas: Vec<SiteHost> = servers
-        .map(|it| host(it.name.clone(), it.address))
-        .collect();
-    store::sync_site_hosts(root, &nodes, &nas)?;
-    Ok(())
 }
 
 /// Wraps a step so that it may stay undone in this run, with a warning. That happens if the step

@@ -24,7 +24,7 @@ use sha2::{Digest, Sha256};
 use super::import::ARCHIVE_TIMEOUT;
 use super::ssh::{self, SshKeyPair};
 use super::vm::{GatewayVm, SetupRecord};
-use super::{dhcp, sync_router_members};
+use super::{dhcp, duties};
 
 /// The key of [`SetupTask::Configure`] in the record.
 pub(crate) const CONFIGURED_KEY: &str = "configuration";
@@ -160,10 +160,13 @@ impl SetupStep {
             (SetupTask::Configure, GatewayKind::Appliance) => self.configure_appliance(system)?,
             (SetupTask::Configure, GatewayKind::Zentyal3) => self.configure_zentyal(system)?,
             (SetupTask::CreateAdministrator, _) => {
-                let hash = site.secrets.gateway_password_hash.as_deref();
-                let input = format!("{}\n", hash.unwrap_or_default());
+                let hash = site
+                    .secrets
+                    .gateway_password_hash
+                    .as_deref()
+                    .unwrap_or_default();
                 let line = format!("{}/create_user.sh {}", script::SCRIPT_DIR, gateway.admin);
-                self.vm.run_remote(system, &line, input)?;
+                self.vm.run_remote(system, &line, format!("{hash}\n"))?;
             }
             _ => return self.probe_services(system),
         }
@@ -202,7 +205,7 @@ impl SetupStep {
         };
 
         store::initialise(&system.root, &initial.render())?;
-        sync_router_members(&system.root, site)?;
+        duties::sync_router_members(&system.root, site)?;
         self.vm.run_remote(
             system,
             "/usr/sbin/cias gateway adopt",

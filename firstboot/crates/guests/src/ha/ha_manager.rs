@@ -144,8 +144,9 @@ fn has_process(system: &System, kind: GuestKind, id: u32) -> bool {
 /// Asks for a migration, and waits for its end. ha-manager itself stops and starts the guest where
 /// that is needed, also after a failure.
 pub(crate) fn migrate(system: &System, planned: &GuestMove) -> Result<()> {
-    let GuestMove { id, kind, .. } = *planned;
-    let to = &planned.to;
+    let &GuestMove {
+        id, kind, ref to, ..
+    } = planned;
     let has_arrived = || system.root.exists(&planned.new_config());
 
     let has_begun = || Ok(HaStatus::read(&system.root).is_moving(kind, id) || has_arrived());

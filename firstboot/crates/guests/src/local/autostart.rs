@@ -97,7 +97,7 @@ fn start_waiting_guests(system: &System, site: &Site) -> Result<StartAttempt> {
     if local::are_guests_being_started(root) {
         return Err(ErrorClass::TryLater.error(
             "Proxmox VE is still starting this node's guests, one after the other: those that \
-                 it leaves are started after that",
+             it leaves are started after that",
         ));
     }
 

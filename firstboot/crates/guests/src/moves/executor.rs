@@ -18,7 +18,7 @@ use cias_platform::guests::{GuestKind, ha, local};
 use cias_platform::pmxcfs;
 use nix::fcntl::Flock;
 
-use super::{MoveRecord, ReplacedCopy, hand_over, put_back, revert_steps};
+use super::{MoveRecord, ReplacedCopy, guest_sync, hand_over, put_back, revert_steps};
 use crate::local::control;
 use crate::restore::archive::{RestoreTrigger, with_retries};
 use crate::restore::{DISK_COPY_TIMEOUT, GuestRestore, placeholder};
@@ -51,15 +51,21 @@ pub fn next_step<'m>(
     root: &Sysroot,
     record: &'m MoveRecord,
 ) -> Result<Option<(&'m str, MoveStep<'m>)>> {
-    let planned = &record.planned;
-    let GuestMove { id, from, to, .. } = planned;
+    let GuestMove {
+        id,
+        kind,
+        from,
+        to,
+        method,
+        ..
+    } = &record.planned;
     let owner = record.owner(root)?;
     let is_on_old_node = owner.as_ref() == Some(from);
     let has_arrived = owner.as_ref() == Some(to);
     let awaits_old_node = record.is_commanded && !record.is_handed_over;
     let is_restored = record.notes.is_some();
 
-    let (node, step) = match &planned.method {
+    let (node, step) = match method {
         MoveMethod::Migrate
             if is_on_old_node
                 && !record.is_handed_over
@@ -88,8 +94,7 @@ pub fn next_step<'m>(
             }
         }
         MoveMethod::Restore(_)
-            if owner.is_none()
-                && root.try_exists(&config::set_aside_file(planned.kind, to, *id))? =>
+            if owner.is_none() && root.try_exists(&config::set_aside_file(*kind, to, *id))? =>
         {
             (to, MoveStep::Undo)
         }
@@ -337,7 +342,7 @@ impl MoveExecutor<'_> {
         // A failed sync is reported, but must not keep the guest down.
         if planned.method.is_migration()
             && let Err(error) =
-                hand_over::sync_local_disks(root, &kind.config_file(self.own_name, id))
+                guest_sync::sync_local_disks(root, &kind.config_file(self.own_name, id))
         {
             let why = format!(
                 "is on {}, but its disks may be incomplete: {error:#}",

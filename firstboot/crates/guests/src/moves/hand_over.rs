@@ -1,13 +1,12 @@
-//! What the two nodes do in a migration.
+//! The old node's part in a migration.
 
 use std::time::Duration;
 
 use anyhow::{Result, anyhow, ensure};
 use cias_host::files;
-use cias_host::system::{Sysroot, System};
+use cias_host::system::System;
 use cias_host::wait::Wait;
 use cias_platform::guests::config::{DiskSharing, GuestConfig};
-use cias_platform::guests::volume::VolumeRole;
 use cias_platform::guests::{commands, ha, local};
 
 use crate::ha::{ha_manager, ha_resources};
@@ -22,8 +21,9 @@ const EXIT_TIMEOUT: Duration = Duration::from_mins(1);
 /// Migrates a guest of this node, and succeeds once it belongs to the new one.
 pub(super) fn migrate(system: &System, planned: &GuestMove) -> Result<()> {
     let root = &system.root;
-    let GuestMove { id, kind, .. } = *planned;
-    let to = &planned.to;
+    let &GuestMove {
+        id, kind, ref to, ..
+    } = planned;
     let _ha_lock = files::lock_shared(&root.path(ha_resources::LOCK_FILE))?;
     migration_target::check_by_name(system, planned)?;
     if ha::ha_manager_guests(root)?.contains(&id) {
@@ -74,29 +74,5 @@ fn require_no_process(system: &System, planned: &GuestMove) -> Result<()> {
         "its migration has left a process of it on {}: `cias doctor` shows more",
         planned.from
     );
-    Ok(())
-}
-
-/// Syncs the local images of a guest that has just arrived. Proxmox VE deletes a migration's source
-/// while the end of the copy is still in the target's memory.
-///
-/// A container's directory is left out: a flush for each file would keep it down for minutes, `sync`
-/// would also wait for a NAS that hangs, and kernel 2.6.32 has no `syncfs`.
-pub(super) fn sync_local_disks(root: &Sysroot, config_file: &str) -> Result<()> {
-    if !root.try_exists(config_file)? {
-        return Ok(());
-    }
-
-    let guest = GuestConfig::read(root, config_file)?;
-    for volume in guest.volumes.iter().chain(&guest.snapshot_volumes) {
-        if volume.is_local()
-            && volume.role != VolumeRole::Cd
-            && let Some(path) = &volume.path
-            && root.try_exists(path)?
-            && !root.path(path).is_dir()
-        {
-            files::sync(&root.path(path))?;
-        }
-    }
     Ok(())
 }

@@ -5,6 +5,7 @@
 pub mod executor;
 #[cfg(test)]
 mod executor_tests;
+mod guest_sync;
 mod hand_over;
 pub mod put_back;
 mod revert_steps;
@@ -179,14 +180,20 @@ impl MoveRecord {
     /// This record once the guest has reached its new node.
     #[must_use]
     pub(crate) fn arrived(&self, root: &Sysroot) -> Self {
-        let planned = &self.planned;
-        let GuestMove { id, from, to, .. } = planned;
-        let place = format!("{} on {to}", if planned.stays_off { "is" } else { "runs" });
+        let GuestMove {
+            id,
+            from,
+            to,
+            method,
+            stays_off,
+            ..
+        } = &self.planned;
+        let place = format!("{} on {to}", if *stays_off { "is" } else { "runs" });
         if self.failure.is_some() {
             return self.failed(&format!("it {place}"));
         }
 
-        let mut parts = vec![match &planned.method {
+        let mut parts = vec![match method {
             MoveMethod::Shared if from == to && !self.is_commanded => {
                 format!("stays on {to}, which came back before a restored copy had started")
             }
@@ -198,7 +205,7 @@ impl MoveRecord {
                 archive::path_with_age(root, path)
             ),
         }];
-        if planned.method.is_restore() && from != to {
+        if method.is_restore() && from != to {
             parts.push(format!(
                 "its later data are on {from}, which keeps them if it comes back"
             ));

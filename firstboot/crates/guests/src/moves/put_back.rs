@@ -18,8 +18,13 @@ pub(super) fn on_old_node(
     error: &Error,
 ) -> Result<MoveRecord> {
     let root = &system.root;
-    let GuestMove { id, kind, .. } = record.planned;
-    let GuestMove { from, to, .. } = &record.planned;
+    let &GuestMove {
+        id,
+        kind,
+        ref from,
+        ref to,
+        ..
+    } = &record.planned;
     let why = format!("has not gone to {to}: {error:#}");
 
     if let Some(copy) = &record.replaced_copy {

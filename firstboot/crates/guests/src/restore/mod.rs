@@ -205,8 +205,13 @@ impl GuestRestore<'_> {
 
     fn unpack_vm(&self, id: u32, archive: &str) -> Result<()> {
         let root = &self.system.root;
+        let storage = if self.gateway == Some(id) {
+            Some("local")
+        } else {
+            None
+        };
         let options = RestoreOptions {
-            storage: (self.gateway == Some(id)).then_some("local"),
+            storage,
             new_macs: false,
         };
         let command = commands::restore_vm(archive, id, options).timeout(DISK_COPY_TIMEOUT);

@@ -31,9 +31,11 @@ pub fn publish(root: &Sysroot, site: &Site, own_name: &str) -> Result<()> {
 
 /// The members that have opted out.
 pub fn nodes(root: &Sysroot, members: &Members) -> BTreeSet<String> {
-    let names = members.nodes.keys().cloned();
-    names
+    members
+        .nodes
+        .keys()
         .filter(|name| may_have_opted_out(root, name))
+        .cloned()
         .collect()
 }
 

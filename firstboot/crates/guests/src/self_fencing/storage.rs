@@ -44,8 +44,11 @@ impl StorageProbes {
                 .or_insert_with(|| std::thread::spawn(move || probe_storage(&context, id)));
         }
 
-        let has_frozen = !fencing.frozen.is_empty();
-        let reason = has_frozen.then(|| "their storage does not answer yet".to_owned());
+        let reason = if fencing.frozen.is_empty() {
+            None
+        } else {
+            Some("their storage does not answer yet".to_owned())
+        };
         if lock(&context.report).stays_frozen == reason {
             return Ok(());
         }

@@ -80,8 +80,14 @@ pub fn decide(reply: &OwnershipReply, present: &PresentGuests, may_wait: bool) -
 /// formed a cluster apart from the Master. It gets no lease, because Proxmox VE could start those
 /// guests there at any time.
 pub fn stale_guests(reply: &OwnershipReply, listed_here: &BTreeSet<u32>) -> BTreeSet<u32> {
-    let moved = &reply.ownership.taken | &reply.ownership.superseded;
-    &moved & listed_here
+    let GuestOwnership {
+        taken, superseded, ..
+    } = &reply.ownership;
+    taken
+        .union(superseded)
+        .copied()
+        .filter(|id| listed_here.contains(id))
+        .collect()
 }
 
 #[cfg(test)]

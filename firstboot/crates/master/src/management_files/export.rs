@@ -248,9 +248,14 @@ impl InventoryFiles {
         };
         let mut files = Vec::new();
         for directory in directories {
-            let path = |name| format!("{directory}/{name}");
-            files.push((path(NETWORK_CONF_NAME), self.network_conf.as_str()));
-            files.push((path(GUEST_LIST_NAME), self.guest_list.as_str()));
+            files.push((
+                format!("{directory}/{NETWORK_CONF_NAME}"),
+                self.network_conf.as_str(),
+            ));
+            files.push((
+                format!("{directory}/{GUEST_LIST_NAME}"),
+                self.guest_list.as_str(),
+            ));
         }
         files
     }

@@ -30,7 +30,11 @@ const WAN_SERVICES: [WanService; 5] = [
     WanService {
         key: "PAGE_WAN_MASTER",
         description: "Proxmox VE on the Master",
-        url: |_, site| Some(web_console_url(site.network.wan_address?.address)),
+        url: |_, site| {
+            site.network
+                .wan_address
+                .map(|wan| web_console_url(wan.address))
+        },
     },
     WanService {
         key: "PAGE_WAN_MOOSEFS",

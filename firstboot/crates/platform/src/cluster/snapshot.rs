@@ -49,8 +49,13 @@ impl PmxcfsSnapshot {
                     directories.push(path + "/");
                 } else if metadata.is_file() {
                     let text = root.read_text(&pmxcfs::path(&path))?;
-                    let modified = metadata.mtime();
-                    files.insert(path, SnapshotFile { modified, text });
+                    files.insert(
+                        path,
+                        SnapshotFile {
+                            modified: metadata.mtime(),
+                            text,
+                        },
+                    );
                 }
             }
         }
@@ -75,8 +80,11 @@ impl PmxcfsSnapshot {
 
     /// When the saved snapshot last changed.
     pub fn saved_at(root: &Sysroot) -> Option<std::time::SystemTime> {
-        let metadata = root.path(SAVED_SNAPSHOT_FILE.path()).metadata().ok()?;
-        metadata.modified().ok()
+        root.path(SAVED_SNAPSHOT_FILE.path())
+            .metadata()
+            .ok()?
+            .modified()
+            .ok()
     }
 
     /// Saves the snapshot on this node, unless it has no ledger.

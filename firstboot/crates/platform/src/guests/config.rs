@@ -2,7 +2,6 @@
 //! guest can run.
 
 use std::collections::BTreeSet;
-use std::fs::DirEntry;
 use std::io::ErrorKind;
 
 use anyhow::{Context, Result};
@@ -135,9 +134,16 @@ pub fn guests_of_node(root: &Sysroot, node: &str, kind: GuestKind) -> Result<BTr
         entries => entries.with_context(|| format!("reading {directory}"))?,
     };
 
-    let names = entries.iter().map(DirEntry::file_name);
-    Ok(names
-        .filter_map(|name| name.to_str()?.strip_suffix(".conf")?.parse().ok())
+    Ok(entries
+        .iter()
+        .filter_map(|entry| {
+            entry
+                .file_name()
+                .to_str()?
+                .strip_suffix(".conf")?
+                .parse()
+                .ok()
+        })
         .collect())
 }
 
@@ -408,7 +414,9 @@ impl GuestConfig {
 }
 
 fn disks(volumes: &[Volume]) -> impl Iterator<Item = &Volume> {
-    volumes.iter().filter(|it| it.role == VolumeRole::Disk)
+    volumes
+        .iter()
+        .filter(|volume| volume.role == VolumeRole::Disk)
 }
 
 /// Whether a device's `options` name the USB port of a SPICE client, or a path such as `/dev/net/tun`.

@@ -1,6 +1,5 @@
 //! Answers the other nodes' requests about guests.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
@@ -8,11 +7,11 @@ use cias_cluster::voting::view::ElectorView;
 use cias_election::founder::MachineId;
 use cias_election::master::guest_lease::GUEST_LEASE;
 use cias_guests::failover_context::lock;
-use cias_guests::moves::{self, GuestOwnership, MoveRecord};
+use cias_guests::moves::{self, GuestOwnership};
 use cias_guests::takeover::absence::{self, LocalGuestState};
 use cias_guests::takeover::ownership_check::OwnershipReply;
 use cias_guests::takeover::taken_from;
-use cias_guests::{MoveMethod, Plan};
+use cias_guests::{GuestMove, MoveMethod, Plan};
 use cias_host::clock;
 use cias_host::wait::Wait;
 use cias_platform::cluster::members::Members;
@@ -69,12 +68,14 @@ pub(crate) fn guest_ownership(
     manager.proven_members()?;
     let cancelled = moves::cancel_restores(root, &name)?;
 
-    let mut starting = BTreeSet::new();
-    for MoveRecord { planned, .. } in moves::open(root)? {
-        if planned.from == name && planned.method == MoveMethod::Shared {
-            starting.insert(planned.id);
-        }
-    }
+    let is_starting =
+        |guest_move: &GuestMove| guest_move.from == name && guest_move.method == MoveMethod::Shared;
+    let starting = moves::open(root)?
+        .into_iter()
+        .map(|record| record.planned)
+        .filter(is_starting)
+        .map(|guest_move| guest_move.id)
+        .collect();
     let ownership = GuestOwnership::read(root, &name)?;
     drop(ownership_lock);
 
