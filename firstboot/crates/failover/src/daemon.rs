@@ -53,9 +53,7 @@ fn read_voting_node(root: &Sysroot, is_terminated: Arc<AtomicBool>) -> Result<Vo
             "this node has no metadata yet"
         );
     } else if !role::is_voting(root) {
-        let is_provisioned = state
-            .stage(journal::PROVISION_STAGE)
-            .is_some_and(|stage| stage.progress.is_done());
+        let is_provisioned = state.is_stage_done(journal::PROVISION_STAGE);
         ensure!(is_provisioned, "this node is not set up yet");
     }
 

@@ -56,8 +56,7 @@ fn has_better_node(view: &ElectorView, defect: NodeDefect) -> bool {
     if defect == NodeDefect::DiskReadOnly {
         voters.remove(&view.me);
     }
-    let voter_set = view.voter_set.as_ref();
-    if !voter_set.is_some_and(|voter_set| voter_set.voters.is_majority(&voters)) {
+    if !view.is_majority(&voters) {
         return false;
     }
 

@@ -136,12 +136,13 @@ fn used_memory(
         memory.extend(read(&config::vm_config_file(node, *id)).map(|vm| (*id, vm.memory_mib)));
     }
 
-    for MoveRecord { planned, .. } in open_moves {
+    for record in open_moves {
+        let planned = &record.planned;
         if planned.to == node && !planned.stays_off {
             // The configuration passes through these places in this order, so a search cannot miss it.
             let files = [
                 planned.old_config(),
-                config::set_aside_file(planned.kind, &planned.from, planned.id),
+                record.aside_file(),
                 planned.new_config(),
             ];
             memory.extend(files.iter().find_map(read).map(|it| (it.id, it.memory_mib)));

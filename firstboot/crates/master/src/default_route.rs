@@ -75,7 +75,7 @@ fn update_commands(runner: &dyn Runner, site: &Site) -> Result<Vec<Command>> {
         return Ok(Vec::new());
     }
 
-    let rules = runner.run(&ip(["rule", "show"]))?.stdout;
+    let rules = list_rules(runner)?;
     if site.gateway.is_none() {
         // The default route leads to one of the site's own routers, and the upstream router may not
         // know the networks behind that one.
@@ -84,7 +84,7 @@ fn update_commands(runner: &dyn Runner, site: &Site) -> Result<Vec<Command>> {
 
     let mut commands = outbound_table_commands(runner, wan.address, router)?;
 
-    let subnet = format!("{}/{}", wan.network.base, wan.network.prefix);
+    let subnet = wan.network.to_string();
     let reply = [
         &subnet,
         "via",
@@ -100,7 +100,7 @@ fn update_commands(runner: &dyn Runner, site: &Site) -> Result<Vec<Command>> {
         );
     }
 
-    let lan = format!("{}/{}", site.network.lan.base, site.network.lan.prefix);
+    let lan = site.network.lan.to_string();
     for (source, table) in [("0.0.0.0/32", OUTBOUND_TABLE), (&lan, REPLY_TABLE)] {
         if rule_count(&rules, table) == 0 {
             commands.push(ip([
@@ -183,6 +183,10 @@ fn destinations(routes: &str) -> BTreeSet<&str> {
         .collect()
 }
 
+pub(crate) fn list_rules(runner: &dyn Runner) -> Result<String> {
+    Ok(runner.run(&ip(["rule", "show"]))?.stdout)
+}
+
 fn rule_count(rules: &str, table: &str) -> usize {
     rules
         .lines()
@@ -190,7 +194,8 @@ fn rule_count(rules: &str, table: &str) -> usize {
         .count()
 }
 
-fn ip<const N: usize>(words: [&str; N]) -> Command {
+/// The time limit is short, because the kernel answers at once.
+pub(crate) fn ip<const N: usize>(words: [&str; N]) -> Command {
     Command::new("ip")
         .args(words)
         .timeout(Duration::from_secs(10))

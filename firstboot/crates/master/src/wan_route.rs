@@ -5,22 +5,18 @@
 //! The table also has the networks that the bridge reaches directly, without the router.
 
 use std::net::Ipv4Addr;
-use std::time::Duration;
 
 use anyhow::Result;
 use cias_host::interfaces;
-use cias_host::runner::{Command, Runner};
+use cias_host::runner::Runner;
 use cias_host::system::System;
 use cias_site::{InterfaceAddress, Network, NetworkConfig};
 
-use crate::default_route;
+use crate::default_route::{self, ip, list_rules};
 use crate::keepalived::BRIDGE;
 
 /// The number of our table, and the priority of its rule, which comes before the main table's.
 const WAN_TABLE: &str = "7322";
-
-/// The kernel answers at once.
-const IP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The Master's WAN address and its upstream router.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,8 +53,9 @@ impl WanRoute {
         let wan_address = self.wan.address.to_string();
         for (network, source) in [(self.wan.network, Some(&wan_address)), (self.lan, None)] {
             let route = network.to_string();
-            let mut command =
-                ip("route").args(["replace", &route, "dev", BRIDGE, "table", WAN_TABLE]);
+            let mut command = ip([
+                "route", "replace", &route, "dev", BRIDGE, "table", WAN_TABLE,
+            ]);
             if let Some(source) = source {
                 command = command.args(["src", source]);
             }
@@ -67,6 +64,7 @@ impl WanRoute {
 
         let router = self.router.to_string();
         let default = [
+            "route",
             "replace",
             "default",
             "via",
@@ -78,9 +76,9 @@ impl WanRoute {
             "table",
             WAN_TABLE,
         ];
-        runner.run(&ip("route").args(default))?;
+        runner.run(&ip(default))?;
 
-        let sources = rule_sources(&runner.run(&ip("rule").arg("show"))?.stdout);
+        let sources = rule_sources(&list_rules(runner)?);
         let mut has_rule = false;
         for source in sources {
             if source == wan_address && !has_rule {
@@ -90,7 +88,8 @@ impl WanRoute {
             }
         }
         if !has_rule {
-            runner.run(&ip("rule").args([
+            runner.run(&ip([
+                "rule",
                 "add",
                 "from",
                 &wan_address,
@@ -106,14 +105,14 @@ impl WanRoute {
 
 /// [`WanRoute::add`] sets this rule after its routes, and [`remove`] deletes it after the others.
 pub(crate) fn has_rule(runner: &dyn Runner) -> Result<bool> {
-    let rules = runner.run(&ip("rule").arg("show"))?.stdout;
+    let rules = list_rules(runner)?;
     Ok(!rule_sources(&rules).is_empty())
 }
 
 /// Removes all that [`WanRoute::add`] may have added, for any address, and the Master's default
 /// route. Returns whether there was something.
 pub(crate) fn remove(runner: &dyn Runner) -> Result<bool> {
-    let rules = runner.run(&ip("rule").arg("show"))?.stdout;
+    let rules = list_rules(runner)?;
     default_route::remove(runner, &rules)?;
 
     let sources = rule_sources(&rules);
@@ -122,10 +121,10 @@ pub(crate) fn remove(runner: &dyn Runner) -> Result<bool> {
     }
 
     // Newer versions of `ip` fail if the table was never used.
-    let routes = runner.output(&ip("route").args(["show", "table", WAN_TABLE]))?;
+    let routes = runner.output(&ip(["route", "show", "table", WAN_TABLE]))?;
     let has_routes = routes.code == 0 && !routes.stdout.trim().is_empty();
     if has_routes {
-        runner.run(&ip("route").args(["flush", "table", WAN_TABLE]))?;
+        runner.run(&ip(["route", "flush", "table", WAN_TABLE]))?;
     }
     Ok(has_routes || !sources.is_empty())
 }
@@ -141,12 +140,8 @@ pub(crate) fn remove_on_demotion(system: &System) -> Result<()> {
     Ok(())
 }
 
-fn ip(object: &str) -> Command {
-    Command::new("ip").arg(object).timeout(IP_TIMEOUT)
-}
-
 fn delete_rule(runner: &dyn Runner, source: &str) -> Result<()> {
-    runner.run(&ip("rule").args(["del", "from", source, "table", WAN_TABLE]))?;
+    runner.run(&ip(["rule", "del", "from", source, "table", WAN_TABLE]))?;
     Ok(())
 }
 

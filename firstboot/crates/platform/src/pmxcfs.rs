@@ -304,7 +304,7 @@ pub fn read_or_empty(root: &Sysroot, file: &str) -> Result<String> {
 
 /// Replaces a file with a `text` that came from [`read_or_empty`] or a like reader, and so may stand
 /// for bytes that are not UTF-8.
-pub(crate) fn write_text(root: &Sysroot, file: &str, text: &str) -> Result<()> {
+pub fn write_text(root: &Sysroot, file: &str, text: &str) -> Result<()> {
     write_shared(&root.path(file), encode_lossless(text))
 }
 

@@ -62,7 +62,7 @@ pub fn jobs_of_node(root: &Sysroot, node: &str) -> Result<Vec<String>> {
     // which becomes the target.
     let mut jobs = parse_storage_cfg(&text);
     jobs.retain(|id, job| {
-        let names_node = |key: &str| job.properties.get(key).is_some_and(|name| name == node);
+        let names_node = |key: &str| job.property(key) == Some(node);
         let guest = id.split('-').next().and_then(|guest| guest.parse().ok());
         names_node("source")
             || names_node("target")

@@ -49,6 +49,11 @@ impl Storage {
         !self.has_flag("disable") && self.properties.get("nodes").is_none_or(names_node)
     }
 
+    pub fn holds_backups(&self) -> bool {
+        self.property("content")
+            .is_some_and(|content| content.contains("backup"))
+    }
+
     /// The directory, for the types of storage that have one.
     pub fn directory(&self) -> Option<&str> {
         self.property("path")

@@ -191,10 +191,7 @@ impl JournalState {
     /// Does this node have its name and address? A server that waits for a Master has none,
     /// whatever its steps did.
     pub fn has_identity(&self) -> bool {
-        self.identity.is_some()
-            && self
-                .stage(IDENTITY_STAGE)
-                .is_some_and(|stage| stage.progress.is_done())
+        self.identity.is_some() && self.is_stage_done(IDENTITY_STAGE)
     }
 
     /// Has this server begun to take the founder's identity? The journal records that before
@@ -238,6 +235,11 @@ impl JournalState {
 
     pub fn stage(&self, name: &str) -> Option<&StageRecord> {
         self.stages.iter().find(|stage| stage.name == name)
+    }
+
+    pub fn is_stage_done(&self, name: &str) -> bool {
+        self.stage(name)
+            .is_some_and(|stage| stage.progress.is_done())
     }
 
     /// The stage of that name, added if it is missing.

@@ -123,6 +123,12 @@ impl ElectorView {
             .chain(others)
     }
 
+    /// As [`Self::heartbeats`], without any that bears this node's name.
+    pub fn other_heartbeats(&self) -> impl Iterator<Item = (&PeerStatus, &Heartbeat)> {
+        self.heartbeats()
+            .filter(|(host, _)| host.name != self.status.name)
+    }
+
     /// The node that is the Master or is taking the role over.
     pub fn leader(&self) -> Option<(MachineId, &PeerStatus)> {
         let leading = self.reachable().filter(|(_, status)| {
@@ -206,6 +212,25 @@ impl ElectorView {
     /// The term for which this node is taking the Master's role over, if it is.
     pub fn takeover_term(&self) -> Option<Term> {
         (self.status.phase == ElectorPhase::TakingOver).then_some(self.status.ballot.term)
+    }
+
+    /// The term in which this node serves, or else is taking the Master's role over.
+    pub fn leading_term(&self) -> Option<Term> {
+        self.serving_term.or(self.takeover_term())
+    }
+
+    /// Have these machines a majority of the votes?
+    pub fn is_majority(&self, ids: &BTreeSet<MachineId>) -> bool {
+        self.voter_set
+            .as_ref()
+            .is_some_and(|voter_set| voter_set.voters.is_majority(ids))
+    }
+
+    /// Does the voter set come from `cias promote --alone`?
+    pub fn was_promoted_alone(&self) -> bool {
+        self.voter_set
+            .as_ref()
+            .is_some_and(|voter_set| voter_set.is_forced)
     }
 
     /// Is the machine `id` a voter of this cluster, or a peer that has voted in it?

@@ -50,16 +50,12 @@ pub(super) fn detect_shutdown(root: &Sysroot) -> Option<ShutdownScope> {
 /// A single node is needed until a Master has removed it from the voter set. During a shutdown of
 /// the site, its vote is needed until the last node has ended its services.
 pub(crate) fn must_wait_before_power_off(view: &ElectorView) -> bool {
-    let Some(voter_set) = view
-        .voter_set
-        .as_ref()
-        .filter(|voter_set| voter_set.voters.contains(view.me))
-    else {
+    if !view.is_voter(view.me) {
         return false;
-    };
+    }
 
     let reachable = view.reachable().map(|(id, _)| id).collect();
-    if !voter_set.voters.is_majority(&reachable) {
+    if !view.is_majority(&reachable) {
         return false;
     }
 

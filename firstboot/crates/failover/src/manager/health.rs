@@ -216,8 +216,7 @@ fn kill_stuck_server(
 
     // A server that cannot save its metadata retries for ever, and the next Master would wait for
     // it.
-    let must_stop =
-        view.serving_term.or(view.takeover_term()).is_none() || services_were_stopped(root);
+    let must_stop = view.leading_term().is_none() || services_were_stopped(root);
     let cannot_stop = has_disk_defect && must_stop && !has_space_for_a_copy(root);
 
     let Some(server) = MfsDaemon::Master.pid(root) else {

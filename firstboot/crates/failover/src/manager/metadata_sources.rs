@@ -126,8 +126,7 @@ pub(super) fn ask_majority<'v>(
         .chain(witness)
         .collect();
 
-    let voter_set = view.voter_set.as_ref();
-    if !voter_set.is_some_and(|voter_set| voter_set.voters.is_majority(&answered)) {
+    if !view.is_majority(&answered) {
         bail!(
             "too few nodes for a majority have reported their metadata ({}): {}",
             sources.len(),

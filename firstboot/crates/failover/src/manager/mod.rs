@@ -265,7 +265,7 @@ impl FailoverManager {
             return self.reconcile_during_shutdown(view);
         }
 
-        let Some(term) = view.serving_term.or(view.takeover_term()) else {
+        let Some(term) = view.leading_term() else {
             if server_runs {
                 self.stop_metadata_server("this node is no longer the Master")?;
                 self.spawn(|manager| {

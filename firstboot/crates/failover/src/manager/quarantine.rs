@@ -57,11 +57,7 @@ pub(super) fn next_label(
         .map(|fork| without_followers(fork, &label, view))
         .collect();
 
-    let was_promoted_alone = view
-        .voter_set
-        .as_ref()
-        .is_some_and(|voter_set| voter_set.is_forced);
-    if was_promoted_alone && !is_left_out(Precaution::Quarantine) {
+    if view.was_promoted_alone() && !is_left_out(Precaution::Quarantine) {
         let members = peers::all(root)?.into_iter().map(|peer| peer.address);
         let mut absent: BTreeSet<_> = members
             .chain(view.peers.values().filter_map(|peer| peer.status.address))

@@ -48,7 +48,7 @@ pub(super) fn reconcile(manager: &FailoverManager) -> Result<()> {
     let Some(view) = ElectorView::read_last(root) else {
         return Ok(());
     };
-    let Some(term) = view.serving_term.or(view.takeover_term()) else {
+    let Some(term) = view.leading_term() else {
         if root.exists(RULE_FILE) && MfsDaemon::Master.pid(root).is_none() {
             files::remove(&root.path(RULE_FILE))?;
         }

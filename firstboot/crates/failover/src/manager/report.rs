@@ -114,9 +114,7 @@ fn proven_history(manager: &FailoverManager) -> Result<u64> {
 
 fn is_provisioned_founder(root: &Sysroot) -> Result<bool> {
     let state = journal::read(root)?.unwrap_or_default();
-    let is_done = state
-        .stage(journal::PROVISION_STAGE)
-        .is_some_and(|stage| stage.progress.is_done());
+    let is_done = state.is_stage_done(journal::PROVISION_STAGE);
     Ok(is_done && MasterRole::of(root, state.role) == MasterRole::Founder)
 }
 

@@ -139,7 +139,7 @@ fn set_manual_priority(manager: &FailoverManager, is_manual: bool) -> Result<()>
 fn read_metadata(manager: &FailoverManager, system: &System) -> Result<LocalMetadata> {
     if let Some(view) = ElectorView::read_fresh(&system.root)
         && view.voter_set.is_some()
-        && view.serving_term.or(view.takeover_term()).is_none()
+        && view.leading_term().is_none()
     {
         stop_metadata_server(system, manager.dialect()?)?;
     }

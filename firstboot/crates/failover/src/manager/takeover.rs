@@ -124,12 +124,7 @@ fn send_pending_timeline(manager: &Arc<FailoverManager>, is_due: impl Fn(Term) -
 /// The election daemon's current view. Fails if the takeover in `term` is no longer wanted.
 fn view_if_elected(root: &Sysroot, term: Term) -> Result<ElectorView> {
     match ElectorView::read_fresh(root) {
-        Some(view)
-            if view.serving_term.or(view.takeover_term()) == Some(term)
-                && !services_were_stopped(root) =>
-        {
-            Ok(view)
-        }
+        Some(view) if view.leading_term() == Some(term) && !services_were_stopped(root) => Ok(view),
         _ => bail!("this node has lost its majority or the VIP"),
     }
 }

@@ -13,8 +13,7 @@ use std::time::Duration;
 use anyhow::Result;
 use cias_election::founder::Nonce;
 use cias_election::master::guest_lease::{GUEST_LEASE, MAX_GUESTS_PER_HEARTBEAT, WATCHDOG_TIMEOUT};
-pub use cias_election::master::self_fencing::FencingState;
-use cias_election::master::self_fencing::{FencingPolicy, HostedGuests};
+use cias_election::master::self_fencing::{FencingPolicy, FencingState, HostedGuests};
 use cias_host::failpoint::{Precaution, is_left_out};
 use nix::sys::signal::Signal;
 

@@ -67,10 +67,7 @@ fn view_if_safe(root: &Sysroot) -> Result<ElectorView> {
             .error("this node's election daemon does not answer: `cias status` shows why")
     })?;
 
-    for (peer, heartbeat) in view
-        .heartbeats()
-        .filter(|(peer, _)| peer.name != view.status.name)
-    {
+    for (peer, heartbeat) in view.other_heartbeats() {
         if let Some(id) = heartbeat.guests.intersection(&view.fencing.frozen).next() {
             let other = &peer.name;
             return Err(ErrorClass::Refused.error(format!(

@@ -14,7 +14,6 @@ use cias_notify::event::EventKind;
 use cias_platform::cluster::liveness;
 use cias_platform::pmxcfs::cias::MAILED_EXPIRIES;
 use cias_site::Site;
-use cias_state::journal;
 use cias_state::role::MasterRole;
 use sha2::{Digest, Sha256};
 
@@ -31,8 +30,7 @@ const FINGERPRINT_BYTES: usize = 6;
 /// Master. Disabled entries do not count.
 pub(crate) fn mail_expired_entries(system: &System, site: &Site) -> Result<()> {
     let root = &system.root;
-    let role = journal::read(root)?.and_then(|state| state.role);
-    if !MasterRole::of(root, role).is_master() || !liveness::is_writable(root) {
+    if !MasterRole::read(root)?.is_master() || !liveness::is_writable(root) {
         return Ok(());
     }
     let Some(version) = store::newest(root)? else {

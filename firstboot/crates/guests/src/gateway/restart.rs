@@ -14,7 +14,6 @@ use cias_platform::guests::{ha, local};
 use cias_platform::{init, pmxcfs};
 use cias_site::Site;
 use cias_state::backoff::Backoff;
-use cias_state::journal;
 use cias_state::role::MasterRole;
 use cias_storage::moosefs::daemon::services_were_stopped;
 
@@ -101,8 +100,7 @@ fn must_wait(root: &Sysroot) -> Result<bool> {
 }
 
 fn is_unfenced_master(root: &Sysroot) -> Result<bool> {
-    let role = journal::read(root)?.and_then(|state| state.role);
-    Ok(match MasterRole::of(root, role) {
+    Ok(match MasterRole::read(root)? {
         MasterRole::NotMaster => false,
         MasterRole::Founder => true,
         MasterRole::Elected => ElectorView::read_fresh(root)

@@ -86,9 +86,8 @@ fn ha_vms_without_disks(root: &Sysroot) -> Result<Vec<(u32, Pid)>> {
 fn is_beyond_use(guest: &GuestConfig, is_lost: impl Fn(&Path) -> bool) -> bool {
     // The TPM's state is open in another process.
     let disks = guest
-        .volumes
-        .iter()
-        .filter(|volume| volume.role == VolumeRole::Disk && !volume.key.starts_with("tpmstate"));
+        .volumes_with_role(VolumeRole::Disk)
+        .filter(|volume| !volume.key.starts_with("tpmstate"));
     let detached_paths: Option<Vec<PathBuf>> = disks
         .map(|disk| {
             let inside = Path::new(disk.path.as_ref()?)

@@ -61,8 +61,8 @@ impl MoveWorkers {
             let id = record.planned.id;
             // The other end of a live migration may have outlived the dead node.
             let runs_elsewhere = view
-                .heartbeats()
-                .any(|(host, heartbeat)| host.name != *own_name && heartbeat.runs(id));
+                .other_heartbeats()
+                .any(|(_, heartbeat)| heartbeat.runs(id));
             let Some((node, step)) = executor::next_step(root, &record)? else {
                 continue;
             };

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use cias_host::files;
 use cias_host::runner::Command;
 use cias_host::system::{Sysroot, System};
 use cias_platform::capabilities;
@@ -100,7 +99,7 @@ pub(crate) fn eject_missing_media(root: &Sysroot, file: &str) -> Result<Vec<Stri
 
     if !missing.is_empty() {
         let text = reattach::eject(&root.read_text(file)?, &missing);
-        cias_platform::pmxcfs::write_shared(&root.path(file), files::encode_lossless(&text))?;
+        cias_platform::pmxcfs::write_text(root, file, &text)?;
     }
 
     let note = |medium: &&Volume| {

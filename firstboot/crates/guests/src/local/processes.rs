@@ -1,26 +1,10 @@
 //! The virtual machines that run on this node, found without `qm` and `/etc/pve`, which may hang.
 
-use std::collections::BTreeMap;
-
 use cias_host::system::Sysroot;
-use cias_host::{files, proc_link, syscalls};
-use cias_platform::guests::local::VM_PID_DIR;
+use cias_host::{proc_link, syscalls};
+pub use cias_platform::guests::local::vm_processes as running;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-
-/// The process of each VM, by guest id. It is found by QEMU's lock on its pid file, because the
-/// number in that file may belong to another process by now.
-pub fn running(root: &Sysroot) -> BTreeMap<u32, Pid> {
-    let mut processes = BTreeMap::new();
-    for name in root.list_dir(VM_PID_DIR) {
-        if let Some(id) = name.strip_suffix(".pid").and_then(|id| id.parse().ok())
-            && let Some(process) = files::lock_holder(&root.path(&format!("{VM_PID_DIR}/{name}")))
-        {
-            processes.insert(id, process);
-        }
-    }
-    processes
-}
 
 /// Sends a signal to a guest's process. Errors are ignored, because the process may have exited
 /// just now.

@@ -399,8 +399,7 @@ impl MoveExecutor<'_> {
         let started = with_retries(system, || control::start(system, self.own_name, planned.id));
         // The administrator may have changed or moved the guest during the attempts.
         if started.is_err() && !notes.is_empty() && root.try_read_text(&file)? == without_media {
-            pmxcfs::write_shared(&root.path(&file), files::encode_lossless(&with_media))
-                .context("putting its CDs back")?;
+            pmxcfs::write_text(root, &file, &with_media).context("putting its CDs back")?;
         }
         started.map(|()| notes)
     }

@@ -16,7 +16,7 @@ pub(super) fn sync_local_disks(root: &Sysroot, config_file: &str) -> Result<()> 
     }
 
     let guest = GuestConfig::read(root, config_file)?;
-    for volume in guest.volumes.iter().chain(&guest.snapshot_volumes) {
+    for volume in guest.all_volumes() {
         if volume.is_local()
             && volume.role != VolumeRole::Cd
             && let Some(path) = &volume.path

@@ -274,7 +274,7 @@ impl GuestInspection<'_> {
             if !is_usable || !is_local {
                 continue;
             }
-            let Some(path) = storage.properties.get("path") else {
+            let Some(path) = storage.directory() else {
                 continue;
             };
 
@@ -304,8 +304,7 @@ impl GuestInspection<'_> {
         let private = guest.disk_paths.first().unwrap_or(&default);
         let holds_container = |storage: &Storage| {
             let containers = storage
-                .properties
-                .get("path")
+                .directory()
                 .map(|path| Path::new(path).join("private"));
             containers.as_deref() == Path::new(private).parent()
         };

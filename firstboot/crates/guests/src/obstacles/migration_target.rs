@@ -12,6 +12,7 @@ use cias_host::system::{Sysroot, System};
 use cias_platform::guests::GuestKind;
 use cias_platform::guests::config::{self, GuestConfig};
 use cias_platform::guests::volume::{LOCAL_STORAGE_PATH, VolumeLocation, VolumeRole};
+use cias_platform::storage::Storage;
 use cias_platform::storage_status;
 
 use crate::{GuestMove, restore};
@@ -74,8 +75,9 @@ fn refuse_inactive_storage(root: &Sysroot, config_file: &str, target: &str) -> R
 /// attached or not.
 fn copied_paths(root: &Sysroot, planned: &GuestMove) -> Result<BTreeSet<String>> {
     let guest = GuestConfig::read(root, &planned.old_config())?;
-    let disks = guest.volumes.iter().chain(&guest.snapshot_volumes);
-    let disks = disks.filter(|volume| volume.is_local() && volume.role != VolumeRole::Cd);
+    let disks = guest
+        .all_volumes()
+        .filter(|volume| volume.is_local() && volume.role != VolumeRole::Cd);
     let mut paths: BTreeSet<String> = disks.filter_map(|disk| disk.path.clone()).collect();
 
     if planned.kind == GuestKind::Vm {
@@ -83,9 +85,7 @@ fn copied_paths(root: &Sysroot, planned: &GuestMove) -> Result<BTreeSet<String>>
         let local = storages
             .values()
             .filter(|storage| VolumeLocation::of(storage) == VolumeLocation::Local);
-        let directories = local
-            .filter_map(|storage| storage.properties.get("path"))
-            .map(String::as_str);
+        let directories = local.filter_map(Storage::directory);
         for directory in directories.chain([LOCAL_STORAGE_PATH]) {
             let images = format!("{directory}/images/{}", planned.id);
             for name in root.try_list_dir(&images)? {

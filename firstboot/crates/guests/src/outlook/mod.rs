@@ -256,9 +256,8 @@ impl<'a> Forecast<'a> {
             |cause| Obstacle::new(ObstacleKind::Circumstance, cause, "see `cias doctor`");
         let is_left_to_ha =
             self.restarter.keeps_running(guest.id) && !self.restarter.has_given_up(owner, guest.id);
-        let is_up_or_starting = is_left_to_ha
-            || moves::find(self.root, guest.id)?.is_some_and(|it| it.outcome.is_none())
-            || is_running()?;
+        let is_up_or_starting =
+            is_left_to_ha || moves::find_open(self.root, guest.id)?.is_some() || is_running()?;
 
         Ok(if !is_up_or_starting {
             Fate::Uncertain(obstacle(format!(

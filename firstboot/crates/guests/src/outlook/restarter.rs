@@ -160,7 +160,7 @@ impl<'a> Restarter<'a> {
         blocked.retain(|_, storage| {
             // A storage with monitors of its own belongs to another Ceph.
             let is_ours = storage.kind == "rbd" && !storage.properties.contains_key("monhost");
-            let pool = storage.properties.get("pool").map_or("rbd", String::as_str);
+            let pool = storage.property("pool").unwrap_or("rbd");
             is_ours && pools.iter().any(|it| it.name == pool)
         });
 
@@ -429,10 +429,7 @@ impl<'a> Restarter<'a> {
         };
         let others = || view.reachable().filter(|(_, it)| it.name != node);
         let ids = others().map(|(id, _)| id).collect();
-        let are_majority = view
-            .voter_set
-            .as_ref()
-            .is_some_and(|set| set.voters.is_majority(&ids));
+        let are_majority = view.is_majority(&ids);
         let does_master_stay = view.leader().is_some_and(|(_, it)| it.name != node);
         let has_successor = others().any(|(id, it)| view.reason_not_to_take_over(id, it).is_none());
         are_majority && (does_master_stay || has_successor)

@@ -71,7 +71,7 @@ fn candidates(root: &Sysroot, kind: GuestKind, id: u32) -> Vec<String> {
 
     let mut paths = Vec::new();
     for storage in config::read_storages(root).unwrap_or_default().values() {
-        let Some(path) = storage.properties.get("path") else {
+        let Some(path) = storage.directory() else {
             continue;
         };
         if Path::new(path).starts_with(MFS_MOUNT_POINT) || is_reachable_nas(path) {
@@ -114,14 +114,10 @@ pub fn require_listable(system: &System, own_name: &str) -> Result<()> {
         else {
             continue;
         };
-        let holds_backups = storage
-            .properties
-            .get("content")
-            .is_some_and(|content| content.contains("backup"));
         let dumps = format!("{path}/dump");
         let is_listable = if Path::new(path).starts_with(MFS_MOUNT_POINT) {
             root.exists(path) && root.try_list_dir(&dumps).is_ok()
-        } else if is_nas(path, site_directory.as_deref()) && holds_backups {
+        } else if is_nas(path, site_directory.as_deref()) && storage.holds_backups() {
             mounts::is_responsive(system, path, Duration::from_secs(5))
                 && root.exists(&dumps)
                 && root.try_list_dir(&dumps).is_ok()

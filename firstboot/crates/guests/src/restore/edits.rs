@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use cias_platform::guests::GuestKind;
 use cias_platform::guests::config::GuestConfig;
-use cias_platform::guests::settings::{GuestSettings, current_lines, is_true};
+use cias_platform::guests::settings::{GuestSettings, current_lines, is_true, snapshot_lines};
 use cias_platform::guests::volume::{Storages, Volume, VolumeRole};
 
 use super::{hibernation, reattach};
@@ -56,9 +56,13 @@ pub(super) fn apply(kind: GuestKind, current: &str, archived: &str, found: &str)
     }
 
     let is_kept = |line: &&str| key_of(kind, line).is_none_or(|key| !edited.contains(&key));
-    let snapshots = current.lines().skip(current_lines(current).count());
     let mut lines: Vec<&str> = current_lines(current).filter(is_kept).collect();
-    lines.extend(added.iter().map(String::as_str).chain(snapshots));
+    lines.extend(
+        added
+            .iter()
+            .map(String::as_str)
+            .chain(snapshot_lines(current)),
+    );
     lines.join("\n") + "\n"
 }
 

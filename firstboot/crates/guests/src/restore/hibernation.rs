@@ -2,7 +2,7 @@
 //! systems. This module does no I/O.
 
 use cias_platform::guests::config::GuestConfig;
-use cias_platform::guests::settings::{current_lines, parse_setting_line};
+use cias_platform::guests::settings::{current_lines, parse_setting_line, snapshot_lines};
 use cias_platform::guests::volume::{Volume, VolumeRole};
 
 /// The key of the volume with the VM's saved memory.
@@ -33,6 +33,6 @@ pub(crate) fn without_saved_memory(text: &str) -> String {
             .is_none_or(|(key, _)| key != MEMORY_KEY && !OTHER_KEYS.contains(&key))
     };
     let mut lines: Vec<&str> = current_lines(text).filter(is_kept).collect();
-    lines.extend(text.lines().skip(current_lines(text).count()));
+    lines.extend(snapshot_lines(text));
     lines.join("\n") + "\n"
 }

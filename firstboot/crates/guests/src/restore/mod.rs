@@ -26,7 +26,7 @@ use cias_platform::guests::config::{self, GuestConfig};
 use cias_platform::guests::settings::GuestSettings;
 use cias_platform::guests::volume::{LOCAL_STORAGE_PATH, Volume, VolumeRole};
 use cias_platform::guests::{GuestKind, vma};
-use cias_platform::pmxcfs::write_shared;
+use cias_platform::pmxcfs::{write_shared, write_text};
 use cias_platform::storage;
 
 use self::archive::{ArchiveChooser, BackupArchive, RestoreTrigger, with_retries};
@@ -256,14 +256,14 @@ impl GuestRestore<'_> {
             .volumes_with_role(VolumeRole::Disk)
             .find_map(|directory| {
                 let name = directory.storage.as_deref()?;
-                let settings = &storages.get(name)?.properties;
-                let excludes_this_node = settings
-                    .get("nodes")
+                let storage = storages.get(name)?;
+                let excludes_this_node = storage
+                    .property("nodes")
                     .is_some_and(|nodes| !nodes.split(',').any(|node| node == self.node_name));
-                if excludes_this_node || !settings.get("content")?.contains("rootdir") {
+                if excludes_this_node || !storage.property("content")?.contains("rootdir") {
                     return None;
                 }
-                Some((name, settings.get("path")?.as_str()))
+                Some((name, storage.directory()?))
             });
         let (storage, storage_path) = own_storage.unwrap_or(("local", LOCAL_STORAGE_PATH));
 
@@ -337,7 +337,7 @@ impl GuestRestore<'_> {
                 self.keep_current_scripts(guest.id, &file)?;
                 reattach::merge_container(text, &restored)
             };
-            write_shared(&root.path(&file), files::encode_lossless(&merged))?;
+            write_text(root, &file, &merged)?;
             let restored = GuestConfig::read(root, &file)?;
             return Ok(reattach::mount_points_without_data(guest, &restored));
         }
@@ -350,7 +350,7 @@ impl GuestRestore<'_> {
         }
 
         let merged = reattach::merge_vm(text, guest, archived, &restored, self.is_lost);
-        write_shared(&root.path(&file), files::encode_lossless(&merged.text))?;
+        write_text(root, &file, &merged.text)?;
         for copy in &merged.needless_copies {
             files::remove(&root.path(copy))?;
         }

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use cias_platform::guests::config::GuestConfig;
-use cias_platform::guests::settings::{current_lines, is_true, parse_setting_line};
+use cias_platform::guests::settings::{current_lines, is_true, parse_setting_line, snapshot_lines};
 use cias_platform::guests::volume::{Volume, VolumeRole};
 
 use super::hibernation;
@@ -111,9 +111,8 @@ pub(crate) fn merge_vm(
     lines.extend(unused.map(|(number, name)| format!("unused{number}: {name}")));
 
     if keeps_snapshots {
-        let snapshots = text.lines().skip(current_lines(text).count());
         lines.push(String::new());
-        lines.extend(snapshots.map(str::to_owned));
+        lines.extend(snapshot_lines(text).map(str::to_owned));
     }
 
     merged.text = lines.join("\n") + "\n";

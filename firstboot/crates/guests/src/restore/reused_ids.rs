@@ -98,8 +98,7 @@ impl ReusedIdWatcher {
         let recorded = CHECKED_FILE.read_or_default(root);
         let mut checked = BTreeSet::new();
         for (name, storage) in config::read_storages(root)? {
-            let content = storage.properties.get("content");
-            if !storage.is_usable_on(node) || !content.is_some_and(|it| it.contains("backup")) {
+            if !storage.is_usable_on(node) || !storage.holds_backups() {
                 continue;
             }
 

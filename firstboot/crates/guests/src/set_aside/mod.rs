@@ -155,7 +155,7 @@ pub(crate) fn files_moved_at_rejoin(
     former: &str,
     guest: &GuestConfig,
 ) -> Result<Vec<RenamedFile>> {
-    let disks = guest.volumes.iter().chain(&guest.snapshot_volumes);
+    let disks = guest.all_volumes();
     let paths: BTreeSet<&String> = disks.filter_map(|disk| disk.path.as_ref()).collect();
     let mut moved = Vec::new();
     for path in paths {
@@ -198,18 +198,12 @@ pub(crate) fn abandoned_volumes(
     for kind in GuestKind::ALL {
         for id in config::guests_of_node(root, own_name, kind)? {
             let other = GuestConfig::read(root, &kind.config_file(own_name, id))?;
-            in_use.extend(
-                other
-                    .volumes
-                    .into_iter()
-                    .chain(other.snapshot_volumes)
-                    .map(|volume| volume.name),
-            );
+            in_use.extend(other.all_volumes().map(|volume| volume.name.clone()));
         }
     }
 
     let mut abandoned: Vec<Volume> = Vec::new();
-    for volume in guest.volumes.iter().chain(&guest.snapshot_volumes) {
+    for volume in guest.all_volumes() {
         // A disk that cannot be looked at may well exist.
         let exists = volume
             .path
@@ -449,8 +443,7 @@ impl SetAsideCopy {
         let mut paths_in_use = Vec::new();
         if root.exists(&config_file) {
             let current = GuestConfig::read(root, &config_file)?;
-            let volumes = current.volumes.into_iter().chain(current.snapshot_volumes);
-            paths_in_use.extend(volumes.filter_map(|volume| local_disk::name_of(&volume)));
+            paths_in_use.extend(current.all_volumes().filter_map(local_disk::name_of));
         }
         // Only an earlier revert that was interrupted leaves the guest without a configuration.
         let was_interrupted = config::find_guest(root, self.id)?.is_none();
@@ -500,9 +493,10 @@ impl SetAsideCopy {
 
         self.rename_disks_back(system)?;
 
-        cias_platform::pmxcfs::write_shared(
-            &root.path(&self.kind.config_file(&self.node, self.id)),
-            files::encode_lossless(&text),
+        cias_platform::pmxcfs::write_text(
+            root,
+            &self.kind.config_file(&self.node, self.id),
+            &text,
         )?;
         record_file(&self.name).remove(root)?;
         durability::sync_pmxcfs(root)

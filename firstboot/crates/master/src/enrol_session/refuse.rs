@@ -4,11 +4,12 @@
 use std::io::Write;
 
 use anyhow::Result;
-use cias_cluster::enrol::policy::{Approval, JoinApplication, hardware_ids};
+use cias_cluster::enrol::policy::{Approval, JoinApplication};
 use cias_cluster::enrol::protocol::JoinRequest;
 use cias_cluster::enrol::store;
 use cias_host::{clock, logging};
 use cias_notify::Event;
+use cias_state::agent::list_hardware_ids;
 
 use super::admission::AdmissionRefusal;
 use super::connection::{NodeConnection, Received};
@@ -123,8 +124,8 @@ impl MasterSession<'_> {
 
 /// Describes the server for a notification, in lines.
 pub(super) fn describe_server(request: &JoinRequest) -> Vec<String> {
-    let (machine, hardware) = (request.machine, &request.hardware);
-    let hardware_ids = hardware_ids(&hardware.macs, hardware.serial.as_ref()).join(", ");
+    let machine = request.machine;
+    let hardware_ids = list_hardware_ids(&request.hardware);
     vec![
         format!("Machine {machine} ({hardware_ids})"),
         format!("Name {}, address {}", request.name, request.address),

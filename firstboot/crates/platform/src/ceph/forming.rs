@@ -292,9 +292,7 @@ pub struct OsdVolume {
 impl OsdVolume {
     pub fn list(system: &System) -> Result<Vec<Self>> {
         let command = ceph_volume(&["list", "--format", "json"]).timeout(Duration::from_mins(2));
-        let by_id: BTreeMap<String, Vec<Self>> =
-            serde_json::from_str(&system.runner.run(&command)?.stdout)
-                .with_context(|| format!("reading the output of `{}`", command.line()))?;
+        let by_id: BTreeMap<String, Vec<Self>> = super::read_json_output(system, &command)?;
         Ok(by_id.into_values().flatten().collect())
     }
 

@@ -69,8 +69,11 @@ fn run(system: &System, words: &[&str]) -> Result<()> {
 }
 
 fn query<T: DeserializeOwned>(system: &System, words: &[&str]) -> Result<T> {
-    let command = ceph(words).args(["--format", "json"]);
-    serde_json::from_str(&system.runner.run(&command)?.stdout)
+    read_json_output(system, &ceph(words).args(["--format", "json"]))
+}
+
+fn read_json_output<T: DeserializeOwned>(system: &System, command: &Command) -> Result<T> {
+    serde_json::from_str(&system.runner.run(command)?.stdout)
         .with_context(|| format!("reading the output of `{}`", command.line()))
 }
 

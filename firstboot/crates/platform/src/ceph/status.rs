@@ -63,7 +63,6 @@ pub struct OsdSummary {
 pub struct DataSummary {
     pgs_by_state: Vec<GroupsInState>,
     pub num_pgs: u64,
-    pub bytes_used: u64,
     pub bytes_avail: u64,
     pub bytes_total: u64,
 }

@@ -37,11 +37,11 @@ fn edit_leftovers(root: &Sysroot) -> Vec<&'static str> {
 pub fn restore_conf_with_quorum(system: &System) -> Result<()> {
     let root = &system.root;
     let is_intact = Wait::new(system.runner, EDIT_TIMEOUT).until(|| Ok(!is_conf_missing(root)))?;
-    if is_intact || root.try_exists(super::of(root).shared_conf)? {
+    let shared = super::of(root).shared_conf;
+    if is_intact || root.try_exists(shared)? {
         return Ok(());
     }
 
-    let shared = super::of(root).shared_conf;
     let local = super::of(root).local_conf;
     let text = root.read_text(local)?;
 

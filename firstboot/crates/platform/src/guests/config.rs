@@ -7,7 +7,7 @@ use std::io::ErrorKind;
 use anyhow::{Context, Result};
 use cias_host::system::Sysroot;
 
-use super::settings::{GuestSettings, current_lines, parse_setting_line};
+use super::settings::{GuestSettings, parse_setting_line, snapshot_lines};
 use super::snippets::{self, Snippet};
 use super::volume::{Storages, Volume, VolumeLocation, VolumeRole};
 use super::{GuestKind, binding_keys};
@@ -296,6 +296,11 @@ impl GuestConfig {
             .filter(move |volume| volume.role == role)
     }
 
+    /// The current volumes, followed by those of the snapshots.
+    pub fn all_volumes(&self) -> impl Iterator<Item = &Volume> {
+        self.volumes.iter().chain(&self.snapshot_volumes)
+    }
+
     /// Why CIAS neither moves nor restores the guest, if it has [`Self::binding_keys`].
     pub fn refusal_for_binding_keys(&self) -> Option<String> {
         if self.binding_keys.is_empty() {
@@ -324,7 +329,6 @@ impl GuestConfig {
         let to_volume = |(key, value)| Volume::from_setting(key, value, storages);
 
         let volumes: Vec<_> = settings.entries().filter_map(to_volume).collect();
-        let snapshot_lines = text.lines().skip(current_lines(text).count());
 
         let devices =
             |names| numbered_settings(names).filter(|(_, device)| !is_device_of_every_node(device));
@@ -350,7 +354,7 @@ impl GuestConfig {
                 .parse()
                 .unwrap_or(DEFAULT_MEMORY_MIB),
             snippets: snippets::find(&settings, &volumes, storages),
-            snapshot_volumes: snapshot_lines
+            snapshot_volumes: snapshot_lines(text)
                 .filter_map(parse_setting_line)
                 .filter_map(to_volume)
                 .collect(),

@@ -1,13 +1,14 @@
 //! This node's own guests: which start at boot and in what order, and which run
 //! (docs/dev/facts.md 8).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::Result;
 use cias_host::files;
 use cias_host::outcome::ErrorClass;
 use cias_host::system::{Sysroot, System};
+use nix::unistd::Pid;
 
 use super::settings::GuestSettings;
 use super::{GuestKind, commands, ha};
@@ -211,23 +212,25 @@ pub fn running_guests(system: &System, kind: GuestKind) -> Result<BTreeSet<u32>>
     Ok(guests)
 }
 
+/// The process of each VM, by guest id. It is found by QEMU's lock on its pid file, because the
+/// number in that file may belong to another process by now.
+pub fn vm_processes(root: &Sysroot) -> BTreeMap<u32, Pid> {
+    let mut processes = BTreeMap::new();
+    for name in root.list_dir(VM_PID_DIR) {
+        if let Some(id) = name.strip_suffix(".pid").and_then(|id| id.parse().ok())
+            && let Some(process) = files::lock_holder(&root.path(&format!("{VM_PID_DIR}/{name}")))
+        {
+            processes.insert(id, process);
+        }
+    }
+    processes
+}
+
 /// The guests of that kind that have processes on this node, whoever owns them. This does not read
 /// `/etc/pve`.
 pub fn guests_with_processes(root: &Sysroot, kind: GuestKind) -> BTreeSet<u32> {
     match kind {
-        GuestKind::Vm => {
-            // QEMU holds a lock on its pid file for as long as it lives.
-            let is_locked = |name: &&String| {
-                files::lock_holder(&root.path(&format!("{VM_PID_DIR}/{name}"))).is_some()
-            };
-
-            let names = root.list_dir(VM_PID_DIR);
-            names
-                .iter()
-                .filter(is_locked)
-                .filter_map(|name| name.strip_suffix(".pid")?.parse().ok())
-                .collect()
-        }
+        GuestKind::Vm => vm_processes(root).into_keys().collect(),
         GuestKind::OpenVz => {
             let table = root.read_trimmed(RUNNING_CONTAINERS).unwrap_or_default();
             let ids = table

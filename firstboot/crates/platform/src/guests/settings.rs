@@ -125,6 +125,11 @@ pub fn current_lines(text: &str) -> impl Iterator<Item = &str> {
     text.lines().take_while(|line| !line.starts_with('['))
 }
 
+/// The lines that follow the [`current_lines`].
+pub fn snapshot_lines(text: &str) -> impl Iterator<Item = &str> {
+    text.lines().skip_while(|line| !line.starts_with('['))
+}
+
 /// The key and the value in a line of a VM's configuration, for code that rewrites lines.
 pub fn parse_setting_line(line: &str) -> Option<(&str, &str)> {
     if line.starts_with('#') {

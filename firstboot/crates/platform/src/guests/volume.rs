@@ -142,7 +142,7 @@ impl Volume {
             volume.storage_type = storage.map_or_default(|storage| storage.kind.clone());
             volume.path = directory.and_then(|directory| file_in_storage(directory, inside));
             volume.logical_volume = storage
-                .and_then(|storage| storage.properties.get("vgname"))
+                .and_then(|storage| storage.property("vgname"))
                 .map(|group| format!("{group}/{inside}"));
             volume.dataset = storage.and_then(|storage| dataset_in_storage(storage, inside));
             volume.location = storage.map_or(VolumeLocation::Local, VolumeLocation::of);
@@ -235,7 +235,7 @@ fn storage_containing<'s>(path: &str, storages: &'s Storages) -> Option<(&'s Str
 }
 
 fn dataset_in_storage(storage: &Storage, volume: &str) -> Option<String> {
-    let parent = storage.properties.get("pool")?;
+    let parent = storage.property("pool")?;
     // A linked clone's name begins with its base image.
     let name = volume.rsplit('/').next()?;
     (storage.kind == "zfspool").then(|| format!("{parent}/{name}"))

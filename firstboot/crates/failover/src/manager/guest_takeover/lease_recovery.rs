@@ -166,8 +166,7 @@ fn has_duplicate(manager: &FailoverManager, view: &ElectorView) -> bool {
         Err(_) => true,
     };
 
-    let others = view.heartbeats().filter(|(host, _)| host.name != *own_name);
-    others
+    view.other_heartbeats()
         .flat_map(|(_, heartbeat)| {
             heartbeat
                 .guests
@@ -216,10 +215,7 @@ fn ask_all_members(manager: &FailoverManager) -> Result<()> {
         "a voter cannot be asked"
     );
 
-    for (host, heartbeat) in view
-        .heartbeats()
-        .filter(|(host, _)| host.name != view.status.name)
-    {
+    for (host, heartbeat) in view.other_heartbeats() {
         let duplicates: Vec<_> = heartbeat
             .guests
             .intersection(&view.fencing.frozen)

@@ -49,11 +49,7 @@ impl MasterTakeover<'_> {
 
         // After `cias promote --alone` the administrator has accepted that newer metadata may be
         // lost.
-        let was_promoted_alone = view
-            .voter_set
-            .as_ref()
-            .is_some_and(|voter_set| voter_set.is_forced);
-        let required_position = if was_promoted_alone {
+        let required_position = if view.was_promoted_alone() {
             MetadataPosition::default()
         } else {
             view.status.position

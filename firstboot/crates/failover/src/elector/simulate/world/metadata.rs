@@ -48,9 +48,7 @@ impl ClusterSimulation<'_> {
             self.stop_keepalived(index);
         }
 
-        let leading_term = view
-            .as_ref()
-            .and_then(|view| view.serving_term.or(view.takeover_term()));
+        let leading_term = view.as_ref().and_then(|view| view.leading_term());
         if let Some((term, _)) = self.servers[index].boot.metadata.takeover
             && (leading_term != Some(term) || self.servers[index].boot.machine.report.is_leaving)
         {
