@@ -52,20 +52,17 @@ pub(crate) fn infer_applied_storages(
     has_gateway: bool,
 ) -> Result<AppliedStorages> {
     let was_set_up = was_set_up(root)?;
-    let mut applied = AppliedStorages::default().with_gateway(has_gateway);
-    for wanted in wanted {
+    let is_applied = |wanted: &&WantedStorage| {
         let is_nas = wanted.kind == NFS_TYPE;
-        let is_applied = match found.get(&wanted.id) {
+        match found.get(&wanted.id) {
             Some(storage) => (was_set_up || is_nas) && fixed_mismatch(storage, wanted).is_none(),
             None => was_set_up && !is_nas,
-        };
-        if is_applied {
-            applied
-                .storages
-                .insert(wanted.id.clone(), wanted.as_applied());
         }
-    }
-    Ok(applied)
+    };
+    Ok(AppliedStorages::new(
+        wanted.iter().filter(is_applied),
+        has_gateway,
+    ))
 }
 
 /// The backup jobs that a release without a record has applied.

@@ -33,20 +33,28 @@ impl FactsReport {
     /// The report as text for a person.
     pub fn to_text(&self) -> String {
         let hardware = &self.facts.hardware;
-        let (vendor, product) = (or_unknown(&hardware.vendor), or_unknown(&hardware.product));
-        let cpu = format!("{} x {}", hardware.cpus, or_unknown(&hardware.cpu));
+        let vendor = or_unknown(hardware.vendor.as_deref());
+        let product = or_unknown(hardware.product.as_deref());
+        let cpu = format!(
+            "{} x {}",
+            hardware.cpus,
+            or_unknown(hardware.cpu.as_deref())
+        );
         let no_watchdog = "none; the election daemon loads softdog";
         let watchdog = hardware.watchdog.as_deref().unwrap_or(no_watchdog);
 
         let mut lines = vec![
             row("machine", &format!("{vendor} {product}")),
-            row("serial", or_unknown(&hardware.serial)),
+            row("serial", or_unknown(hardware.serial.as_deref())),
             row("cpu", &cpu),
-            row("virtualisation", or_unknown(&hardware.virtualisation)),
+            row(
+                "virtualisation",
+                or_unknown(hardware.virtualisation.as_deref()),
+            ),
             row("memory", &format!("{} MiB", hardware.memory >> 20)),
-            row("kernel", or_unknown(&hardware.kernel)),
+            row("kernel", or_unknown(hardware.kernel.as_deref())),
             row("watchdog", watchdog),
-            row("proxmox ve", or_unknown(&hardware.pve_version)),
+            row("proxmox ve", or_unknown(hardware.pve_version.as_deref())),
         ];
         lines.extend(self.facts.nics.iter().map(nic_row));
         lines.extend(self.disks.iter().map(disk_row));
@@ -61,13 +69,15 @@ fn row(key: &str, value: &str) -> String {
     format!("{key:15} {value}")
 }
 
-#[expect(clippy::ref_option, reason = "each caller has such a field")]
-fn or_unknown(value: &Option<String>) -> &str {
-    value.as_deref().unwrap_or("unknown")
+fn or_unknown(value: Option<&str>) -> &str {
+    value.unwrap_or("unknown")
 }
 
 fn nic_row(nic: &Nic) -> String {
-    let mut words = vec![nic.mac.clone(), or_unknown(&nic.driver).to_owned()];
+    let mut words = vec![
+        nic.mac.clone(),
+        or_unknown(nic.driver.as_deref()).to_owned(),
+    ];
     words.extend(nic.path.clone());
     words.push(match (nic.carrier, nic.speed) {
         (Some(true), Some(speed)) => format!("link {speed} Mbit/s"),
@@ -87,7 +97,8 @@ fn nic_row(nic: &Nic) -> String {
 }
 
 fn disk_row(disk: &Disk) -> String {
-    let (model, serial) = (or_unknown(&disk.model), or_unknown(&disk.serial));
+    let model = or_unknown(disk.model.as_deref());
+    let serial = or_unknown(disk.serial.as_deref());
     let role = if disk.system { " system" } else { "" };
     let value = format!("{} GiB {model} {serial}{role}", disk.size >> 30);
     row(&disk.path.to_string_lossy(), &value)

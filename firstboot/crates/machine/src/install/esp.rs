@@ -19,8 +19,9 @@ const BOOT_LOADERS: [&str; 3] = [
 
 /// The first partition of `disk` with a FAT file system.
 pub(super) fn find_partition(disk: &Disk) -> Option<&Partition> {
-    let has_fat = |partition: &&Partition| partition.contents.has(SignatureKind::Vfat);
-    disk.partitions.iter().find(has_fat)
+    disk.partitions
+        .iter()
+        .find(|partition| partition.contents.has(SignatureKind::Vfat))
 }
 
 /// The path of the boot loader on the ESP `partition`, if it has one.

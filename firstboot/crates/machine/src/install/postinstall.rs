@@ -104,13 +104,17 @@ pub fn postinstall(options: &PostinstallOptions, runner: &dyn Runner) -> Result<
     files::create_dir(&in_target("/var/log/cias"), 0o755)?;
     // The automated installer has several logs, which only `cias install` joins into one.
     if !installer.takes_answer_file || options.installer_log.exists() {
-        let log = files::read(&options.installer_log)?;
-        files::write(&in_target("/var/log/cias/install.log"), log, 0o600)?;
+        copy_log(
+            &options.installer_log,
+            &in_target("/var/log/cias/install.log"),
+        )?;
     }
     // There is no such log if Proxmox's installer was run by hand.
     if options.preinstall_log.exists() {
-        let log = files::read(&options.preinstall_log)?;
-        files::write(&in_target("/var/log/cias/preinstall.log"), log, 0o600)?;
+        copy_log(
+            &options.preinstall_log,
+            &in_target("/var/log/cias/preinstall.log"),
+        )?;
     }
     if site.gateway.is_some() {
         let archive_name = Path::new(ARCHIVE_ON_MEDIA).file_name().unwrap_or_default();
@@ -152,19 +156,26 @@ fn disable_moosefs_services(target: &Path, runner: &dyn Runner) -> Result<()> {
 /// Copies the gateway VM's archive, if there is one. Both paths lack the extension. Every server
 /// gets it, because any of them may become the founder.
 fn copy_gateway_archive(archive: &Path, to: &Path) -> Result<()> {
-    let mut extensions = ARCHIVE_EXTENSIONS.iter().map(|dotted| &dotted[1..]);
-    let Some(extension) = extensions.find(|it| archive.with_extension(it).exists()) else {
+    let candidate = |extension: &'static str| (extension, archive.with_extension(&extension[1..]));
+    let Some((extension, from)) = ARCHIVE_EXTENSIONS
+        .map(candidate)
+        .into_iter()
+        .find(|(_, from)| from.exists())
+    else {
         return Ok(());
     };
 
-    let from = archive.with_extension(extension);
     files::create_dir(&to.with_file_name(""), 0o755)?;
-    files::write_with(&to.with_extension(extension), 0o600, |file| {
+    files::write_with(&to.with_extension(&extension[1..]), 0o600, |file| {
         std::fs::File::open(&from)
             .and_then(|mut archive| std::io::copy(&mut archive, file))
             .with_context(|| format!("copying {}", from.display()))?;
         Ok(())
     })
+}
+
+fn copy_log(log: &Path, copy: &Path) -> Result<()> {
+    files::write(copy, files::read(log)?, 0o600)
 }
 
 #[cfg(test)]

@@ -144,8 +144,11 @@ fn values_that_need_pve9(site: &Site) -> Vec<(String, String, String)> {
         report("install.filesystem", problem, "choose ext4");
     }
     let general = &site.site;
-    let is_too_modern = |key: &String| keys::needs_modern_openssh(key);
-    if general.ssh_keys.iter().any(is_too_modern) {
+    if general
+        .ssh_keys
+        .iter()
+        .any(|key| keys::needs_modern_openssh(key))
+    {
         let problem = "Proxmox VE 3.2 does not support ed25519 keys or security keys";
         report("site.ssh_keys", problem, "give an ECDSA or RSA key");
     }

@@ -230,9 +230,10 @@ pub(super) fn watch_installer(
     mut on_line: impl FnMut(&str),
 ) -> Result<ExitStatus> {
     failpoint::hit(&format!("command {name} before"));
-    let child = command.stderr(Stdio::piped()).spawn();
-    let mut child =
-        child.with_context(|| format!("starting {}", command.get_program().display()))?;
+    let mut child = command
+        .stderr(Stdio::piped())
+        .spawn()
+        .with_context(|| format!("starting {}", command.get_program().display()))?;
 
     if let Some(messages) = child.stderr.take() {
         // A read error ends the loop like the end of the output: the exit code tells how the

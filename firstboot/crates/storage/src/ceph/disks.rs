@@ -275,8 +275,12 @@ impl OsdDiskRemoval {
 
         let disk = &disks.find(system, target)?.disk;
         disks.require_no_dependants(disk, target)?;
-        let on_disk = disks.inventory.osds_on(disk);
-        let ids: Vec<OsdId> = on_disk.iter().map(|osd| osd.id).collect();
+        let ids: Vec<OsdId> = disks
+            .inventory
+            .osds_on(disk)
+            .iter()
+            .map(|osd| osd.id)
+            .collect();
         let osds = if ids.is_empty() {
             require_waiting(
                 system,

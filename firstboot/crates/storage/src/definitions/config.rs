@@ -46,7 +46,7 @@ pub struct WantedStorage {
 
 impl WantedStorage {
     /// The properties whose changes are followed.
-    pub(crate) fn as_applied(&self) -> AppliedProperties {
+    fn as_applied(&self) -> AppliedProperties {
         let all = self.fixed.iter().chain(&self.changeable);
         all.map(|(name, value)| ((*name).to_owned(), value.clone()))
             .collect()
@@ -72,12 +72,25 @@ pub struct AppliedStorages {
 }
 
 impl AppliedStorages {
+    pub(crate) fn new<'a>(
+        storages: impl Iterator<Item = &'a WantedStorage>,
+        has_gateway: bool,
+    ) -> Self {
+        Self {
+            storages: storages
+                .map(|storage| (storage.id.clone(), storage.as_applied()))
+                .collect(),
+            has_gateway,
+            ..Self::default()
+        }
+    }
+
     pub(super) fn forget(&mut self, id: &str) {
         self.storages.remove(id);
     }
 
     /// A site that gets a gateway VM needs the storages for its disk and its backups again.
-    pub(crate) fn with_gateway(mut self, has_gateway: bool) -> Self {
+    pub(super) fn with_gateway(mut self, has_gateway: bool) -> Self {
         if has_gateway && !self.has_gateway {
             for id in [
                 LOCAL_STORAGE,
@@ -394,8 +407,10 @@ pub fn merged_content(found: Option<&String>, old: Option<&String>, new: &str) -
 
 /// The types in `list`, without `none`, which Proxmox VE refuses beside others.
 fn content_types(list: &str) -> Vec<&str> {
-    let types = list.split(',').map(str::trim);
-    types.filter(|name| !["", "none"].contains(name)).collect()
+    list.split(',')
+        .map(str::trim)
+        .filter(|name| !["", "none"].contains(name))
+        .collect()
 }
 
 /// A warning for each NAS that is defined but disabled: by a person, or because the power failed

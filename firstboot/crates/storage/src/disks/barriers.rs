@@ -156,22 +156,27 @@ impl Step for WriteBarriersStep {
 
     fn check(&self, system: &System) -> Result<StepFinding> {
         let missing = MissingBarriers::read(&system.root)?;
-        let mut todo = Vec::new();
-        let mut warnings = Vec::new();
+        let mut finding = StepFinding::default();
         if self.has_remounted.get() {
-            warnings = self::warnings(&system.root)?;
+            finding.warnings = warnings(&system.root)?;
         } else {
             for point in missing.mounted {
-                todo.push(format!("remount {point} with {BARRIERS_ON}"));
+                finding
+                    .todo
+                    .push(format!("remount {point} with {BARRIERS_ON}"));
             }
         }
         for point in missing.in_fstab {
-            todo.push(format!("add {BARRIERS_ON} to {point} in {FSTAB_FILE}"));
+            finding
+                .todo
+                .push(format!("add {BARRIERS_ON} to {point} in {FSTAB_FILE}"));
         }
         for point in missing.wrong_driver {
-            todo.push(format!("give {point} the type ext4 in {FSTAB_FILE}"));
+            finding
+                .todo
+                .push(format!("give {point} the type ext4 in {FSTAB_FILE}"));
         }
-        Ok(StepFinding { todo, warnings })
+        Ok(finding)
     }
 
     fn apply(&self, system: &System) -> Result<Vec<String>> {

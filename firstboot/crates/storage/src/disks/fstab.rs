@@ -145,8 +145,8 @@ impl Fstab {
 
 /// The fields before any comment.
 fn fields_of(line: &str) -> impl Iterator<Item = &str> {
-    let fields = line.split_ascii_whitespace();
-    fields.take_while(|field| !field.starts_with('#'))
+    line.split_ascii_whitespace()
+        .take_while(|field| !field.starts_with('#'))
 }
 
 fn mount_point_of(line: &str) -> Option<&str> {

@@ -127,7 +127,10 @@ impl MetadataClient {
     /// After a start, 1.6.27 creates no chunk until some chunkserver reports its size a second
     /// time, which takes up to a minute (docs/dev/facts.md 18).
     pub fn repeat_size_report(&self) -> Result<bool> {
-        let sizes = self.usage()?.into_iter().map(|server| server.size);
+        let sizes = self
+            .usage()?
+            .into_iter()
+            .map(|chunkserver| chunkserver.size);
         let Some(size) = sizes.max().filter(|size| *size > 0) else {
             return Ok(false);
         };
@@ -185,8 +188,11 @@ impl MetadataClient {
         let index = u8::from(!counts_drained);
         let (request, start, length) = if self.dialect.needs_all_chunk_tables {
             // A byte of status comes before the tables.
-            let offset_of = |table: usize| 1 + table * TABLE_BYTES;
-            (vec![], offset_of(index.into()), offset_of(V4_TABLE_COUNT))
+            (
+                vec![],
+                1 + usize::from(index) * TABLE_BYTES,
+                1 + V4_TABLE_COUNT * TABLE_BYTES,
+            )
         } else {
             (vec![index], 0, TABLE_BYTES)
         };

@@ -110,14 +110,20 @@ fn dialect_in_dpkg_status(status: &str) -> Result<Option<&'static Dialect>> {
     };
 
     let is_present = |package: &&str| version(package).is_some();
-    let mut candidates = Vec::from(ALL_DIALECTS);
-    candidates.retain(|dialect| dialect.packages.iter().any(is_present));
+    let candidates: Vec<&Dialect> = ALL_DIALECTS
+        .into_iter()
+        .filter(|dialect| dialect.packages.iter().any(is_present))
+        .collect();
     let dialect = match candidates[..] {
         [] => return Ok(None),
         [dialect] => dialect,
         _ => {
-            let all = candidates.iter().flat_map(|dialect| dialect.packages);
-            let present: Vec<&str> = all.copied().filter(is_present).collect();
+            let present: Vec<&str> = candidates
+                .iter()
+                .flat_map(|dialect| dialect.packages)
+                .copied()
+                .filter(is_present)
+                .collect();
             let versions: Vec<&str> = candidates
                 .iter()
                 .map(|dialect| dialect.version.trim_end_matches('.'))

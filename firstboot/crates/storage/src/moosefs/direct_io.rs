@@ -35,7 +35,10 @@ pub fn is_supported(root: &Sysroot) -> Result<bool> {
     }
 
     if let Some(mount) = visible_mount(root, MFS_MOUNT_POINT) {
-        return Ok(mount.options.iter().any(|it| it == DIRECT_IO_OPTION));
+        return Ok(mount
+            .options
+            .iter()
+            .any(|option| option == DIRECT_IO_OPTION));
     }
     Ok(detect::installed_dialect(root)?.is_some_and(|dialect| dialect.passes_direct_enable))
 }

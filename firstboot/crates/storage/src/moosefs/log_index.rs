@@ -154,6 +154,12 @@ struct OpenLog {
     file: File,
 }
 
+impl OpenLog {
+    fn identity(&self) -> (u64, &str) {
+        (self.inode, &self.name)
+    }
+}
+
 fn open_files(root: &Sysroot, prefix: &str) -> Result<Vec<OpenLog>> {
     let mut files = Vec::new();
     for name in metadata::list_directory(root, MFS_DATA_DIR)? {
@@ -186,9 +192,11 @@ impl LogIndex {
         let mut files = open_files(root, prefix)?;
         for _ in 0..MAX_REOPENINGS {
             let earlier = std::mem::replace(&mut files, open_files(root, prefix)?);
-            let is_same =
-                |(old, new): (&OpenLog, &OpenLog)| old.inode == new.inode && old.name == new.name;
-            if earlier.len() == files.len() && earlier.iter().zip(&files).all(is_same) {
+            if earlier
+                .iter()
+                .map(OpenLog::identity)
+                .eq(files.iter().map(OpenLog::identity))
+            {
                 break;
             }
         }

@@ -33,9 +33,11 @@ pub(crate) fn parse_version(bytes: &[u8]) -> Result<u64> {
     }
 
     let u64_at = |offset: usize| {
-        let field = bytes.get(offset..).and_then(<[u8]>::first_chunk);
-        let field = field.context("it ends within its header")?;
-        Ok(u64::from_be_bytes(*field))
+        bytes
+            .get(offset..)
+            .and_then(<[u8]>::first_chunk)
+            .map(|field| u64::from_be_bytes(*field))
+            .context("it ends within its header")
     };
     match bytes.get(..8).unwrap_or(bytes) {
         b"MFSM 1.5" | b"MFSM 1.6" | b"MFSM 1.7" => u64_at(12),

@@ -27,8 +27,9 @@ pub(crate) enum MountState {
 
 /// What the kernel says is mounted at `point`. The last mount counts, because it hides the others.
 pub(crate) fn visible_mount(root: &Sysroot, point: &str) -> Option<Mount> {
-    let mut mounts = mounts::all(root).into_iter();
-    mounts.rfind(|mount| mount.point == point)
+    mounts::all(root)
+        .into_iter()
+        .rfind(|mount| mount.point == point)
 }
 
 /// What is mounted at [`MFS_MOUNT_POINT`] now.

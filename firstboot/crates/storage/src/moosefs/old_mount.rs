@@ -183,9 +183,10 @@ pub(super) fn processes_on_mount(root: &Sysroot) -> Vec<String> {
         descriptors.iter().any(has_file) || points_into_mount(&format!("/proc/{pid}/cwd"))
     };
 
-    let mut processes = root.list_dir("/proc");
-    processes.retain(|name| name.parse::<u32>().is_ok() && uses_mount(name));
-    processes
+    root.list_dir("/proc")
+        .into_iter()
+        .filter(|name| name.parse::<u32>().is_ok() && uses_mount(name))
+        .collect()
 }
 
 /// The images and directories on the mount that the kernel holds for loop devices and other mounts.
@@ -223,8 +224,10 @@ impl MountUser {
 
 /// The guests and programs that use the mount.
 fn mount_users(root: &Sysroot) -> Vec<MountUser> {
-    let processes = processes_on_mount(root);
-    let mut users: Vec<_> = processes.iter().map(|pid| user_of(root, pid)).collect();
+    let mut users: Vec<_> = processes_on_mount(root)
+        .iter()
+        .map(|pid| user_of(root, pid))
+        .collect();
 
     // A container has its files or its images in a directory that has its number as the name.
     for path in paths_held_by_kernel(root) {

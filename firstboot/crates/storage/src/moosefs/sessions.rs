@@ -46,9 +46,13 @@ impl MetadataClient {
     /// Ends the sessions of the disconnected mounts at each address that `is_gone`. Before version
     /// 4, they are left to expire.
     pub fn end_sessions(&self, is_gone: impl Fn(Ipv4Addr) -> bool) -> Result<()> {
-        for session in self.sessions()?.unwrap_or_default() {
-            let MountSession { id, address, .. } = session;
-            if !session.is_connected && is_gone(address) {
+        for MountSession {
+            id,
+            address,
+            is_connected,
+        } in self.sessions()?.unwrap_or_default()
+        {
+            if !is_connected && is_gone(address) {
                 log::debug!("MooseFS forgets session {id} of a mount at {address}");
                 let command = [&[REMOVE_SESSION][..], &id.to_be_bytes()].concat();
                 protocol::send_request(self.address, SESSION_COMMAND, &command)?;

@@ -91,9 +91,11 @@ pub(crate) fn late_disks(root: &Sysroot, disks: &[DataDisk]) -> Result<Vec<Strin
         || (is_new_node && RecoveryRecord::read(root)?.keeps_chunks());
 
     let mut points = Vec::new();
-    for disk in disks {
-        let is_writable = disk.access == DiskAccess::ReadWrite;
-        if keeps_chunks && is_writable && !chunks::are_kept(root, &disk.mount_point)? {
+    for disk in disks
+        .iter()
+        .filter(|disk| disk.access == DiskAccess::ReadWrite)
+    {
+        if keeps_chunks && !chunks::are_kept(root, &disk.mount_point)? {
             points.push(disk.mount_point.clone());
         }
     }

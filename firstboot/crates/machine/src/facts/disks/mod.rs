@@ -158,14 +158,19 @@ impl Disk {
 
     /// The device nodes of the disk and of its partitions.
     pub fn device_paths(&self) -> impl Iterator<Item = &Path> {
-        let parts = self.partitions.iter().map(|part| part.path.as_path());
-        parts.chain([self.path.as_path()])
+        self.partitions
+            .iter()
+            .map(|part| part.path.as_path())
+            .chain([self.path.as_path()])
     }
 
     /// The device numbers of the disk and of its partitions.
     pub fn device_numbers(&self) -> Vec<&str> {
-        let parts = self.partitions.iter().map(|it| it.device_number.as_str());
-        parts.chain([self.device_number.as_str()]).collect()
+        self.partitions
+            .iter()
+            .map(|part| part.device_number.as_str())
+            .chain([self.device_number.as_str()])
+            .collect()
     }
 
     /// Whether the disk is built into the server, and holds no install media.
@@ -215,7 +220,11 @@ impl Disk {
     pub fn describe(&self) -> String {
         let mut parts = vec![self.path.display().to_string(), format_gigabytes(self.size)];
         parts.extend(self.model.as_ref().map(|model| format!("model {model:?}")));
-        parts.extend(self.serial.as_ref().map(|it| format!("serial {it:?}")));
+        parts.extend(
+            self.serial
+                .as_ref()
+                .map(|serial| format!("serial {serial:?}")),
+        );
         parts.join(", ")
     }
 }

@@ -3,9 +3,7 @@
 //! A disk is a namespace of a controller. With native multipath, its `device` is a subsystem that
 //! links to each controller, and each path to the disk is a hidden block device.
 
-use std::path::Path;
-
-use cias_host::system::Sysroot;
+use std::path::{Path, PathBuf};
 
 use super::DiskSource;
 use super::sysfs::attribute;
@@ -25,31 +23,38 @@ pub(super) fn namespace_serial(base: &Path, controller_serial: String) -> String
 /// Whether the disk at `base` is reached by `NVMe` over TCP, RDMA or Fibre Channel.
 pub(super) fn is_networked(base: &Path) -> bool {
     let device = base.join("device");
-    let is_remote = |controller: &Path| {
-        attribute(controller, "transport").is_some_and(|it| it != LOCAL_TRANSPORT)
-    };
-    let links_to_remote = |name: &String| is_remote(&device.join(name));
+    let mut controllers = nvme_entries(&device);
+    controllers.push(device);
     attribute(base, "nsid").is_some()
-        && (is_remote(&device) || nvme_entries(&device).iter().any(links_to_remote))
+        && controllers
+            .iter()
+            .filter_map(|controller| attribute(controller, "transport"))
+            .any(|transport| transport != LOCAL_TRANSPORT)
 }
 
 /// The names of the internal controllers that are still starting, or have failed to.
 pub(super) fn late_controllers(source: &DiskSource) -> Vec<String> {
-    let directory = source.resolve("/sys/class/nvme");
-    let mut names = nvme_entries(&directory);
-    names.retain(|name| {
-        let controller = directory.join(name);
-        attribute(&controller, "transport").as_deref() == Some(LOCAL_TRANSPORT)
-            && attribute(&controller, "state").is_some_and(|state| state != "live")
-    });
-    names
+    let is_late = |controller: &&PathBuf| {
+        attribute(controller, "transport").as_deref() == Some(LOCAL_TRANSPORT)
+            && attribute(controller, "state").is_some_and(|state| state != "live")
+    };
+    let controllers = nvme_entries(&source.resolve("/sys/class/nvme"));
+    controllers
+        .iter()
+        .filter(is_late)
+        .filter_map(|controller| Some(controller.file_name()?.to_string_lossy().into_owned()))
+        .collect()
 }
 
 /// The entries of `directory` that are named `nvme...`, sorted.
-fn nvme_entries(directory: &Path) -> Vec<String> {
-    let mut names = Sysroot::new(directory).list_dir("");
-    names.retain(|name| name.starts_with("nvme"));
-    names
+fn nvme_entries(directory: &Path) -> Vec<PathBuf> {
+    let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
+    let mut paths: Vec<PathBuf> = entries
+        .filter(|entry| entry.file_name().to_string_lossy().starts_with("nvme"))
+        .map(|entry| entry.path())
+        .collect();
+    paths.sort();
+    paths
 }
 
 #[cfg(test)]

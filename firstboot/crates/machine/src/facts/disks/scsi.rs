@@ -43,6 +43,9 @@ pub(super) fn late_disks(source: &DiskSource) -> Result<Vec<String>> {
 /// `block/sda`, or `block:sda` in the kernel's old layout of sysfs.
 fn has_block_device(device: &Path) -> bool {
     let device = Sysroot::new(device);
-    let is_old_link = |name: &String| name.starts_with("block:");
-    !device.list_dir("block").is_empty() || device.list_dir("").iter().any(is_old_link)
+    !device.list_dir("block").is_empty()
+        || device
+            .list_dir("")
+            .iter()
+            .any(|name| name.starts_with("block:"))
 }

@@ -323,12 +323,16 @@ fn read_devices(root: &Sysroot) -> Result<BTreeMap<String, BlockDevice>> {
         partitions.sort_by_key(String::len);
 
         for part in &partitions {
-            let mut partition = read_device(root, &format!("{directory}/{part}"))?;
-            partition.disk = Some(name.clone());
+            let partition = BlockDevice {
+                disk: Some(name.clone()),
+                ..read_device(root, &format!("{directory}/{part}"))?
+            };
             devices.insert(part.clone(), partition);
         }
-        let mut disk = read_device(root, &directory)?;
-        disk.partitions = partitions;
+        let disk = BlockDevice {
+            partitions,
+            ..read_device(root, &directory)?
+        };
         devices.insert(name, disk);
     }
     Ok(devices)

@@ -31,9 +31,14 @@ pub(super) fn read_disks(
     stack: &DeviceStack,
     is_wanted: impl Fn(&str) -> bool,
 ) -> Result<Vec<Disk>> {
-    let is_extra = |name: &str| source.extra_devices.iter().any(|extra| extra == name);
-    let mut names: Vec<&str> = stack.block_names().collect();
-    names.retain(|name| is_wanted(name) && (is_extra(name) || is_disk(source, name)));
+    let names: Vec<String> = stack
+        .block_names()
+        .filter(|name| is_wanted(name))
+        .filter(|name| {
+            source.extra_devices.iter().any(|extra| extra == name) || is_disk(source, name)
+        })
+        .map(ToOwned::to_owned)
+        .collect();
     let read = parallel::parallel_map(&names, PARALLEL_READERS, |name| {
         read_disk(source, stack, name)
     });

@@ -21,9 +21,15 @@ impl DiskSource<'_> {
             let (serial, wwn) = serial_and_wwn(&base, &(self.udev)(name)?);
             let is_genuine = |value: &String| !is_placeholder(value.trim_start_matches("0x"));
 
-            for (kind, value) in [("serial number", serial), ("world wide name", wwn)] {
-                ids.extend(value.filter(is_genuine).map(|id| format!("{kind} {id}")));
-            }
+            ids.extend(
+                serial
+                    .filter(is_genuine)
+                    .map(|serial| format!("serial number {serial}")),
+            );
+            ids.extend(
+                wwn.filter(is_genuine)
+                    .map(|wwn| format!("world wide name {wwn}")),
+            );
             ids.extend(attribute(&base, "size").map(|size| format!("{SIZE_PREFIX}{size}")));
         }
         Ok(ids)

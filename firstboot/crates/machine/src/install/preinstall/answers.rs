@@ -103,14 +103,40 @@ pub(super) fn answers_with_codes(
 /// The host name and link-local address that a server has until the first boot settles its
 /// identity. Both come from a MAC address, so that two servers installed side by side differ.
 fn provisional_identity(hardware: &HardwareId) -> (String, Ipv4Addr) {
-    let lowest = hardware.macs.iter().min();
-    let mac = lowest.map_or("00:00:00:00:00:01", String::as_str);
-    let parse = |part| u8::from_str_radix(part, 16).ok();
-    let octet_from_end = |at| mac.rsplit(':').filter_map(parse).nth(at).unwrap_or(1);
-    let [high, middle, low] = [2, 1, 0].map(octet_from_end);
+    let mac = hardware
+        .macs
+        .iter()
+        .min()
+        .cloned()
+        .unwrap_or_else(|| "00:00:00:00:00:01".into());
+    let octets: Vec<u8> = mac
+        .split(':')
+        .filter_map(|part| u8::from_str_radix(part, 16).ok())
+        .collect();
+    let from_end = |at: usize| {
+        octets
+            .len()
+            .checked_sub(at)
+            .and_then(|at| octets.get(at))
+            .copied()
+            .unwrap_or(1)
+    };
 
-    let address = Ipv4Addr::new(169, 254, middle.clamp(1, 254), low.clamp(1, 254));
-    (format!("cias-{high:02x}{middle:02x}{low:02x}"), address)
+    let address = Ipv4Addr::new(
+        169,
+        254,
+        from_end(2).clamp(1, 254),
+        from_end(1).clamp(1, 254),
+    );
+    (
+        format!(
+            "cias-{:02x}{:02x}{:02x}",
+            from_end(3),
+            from_end(2),
+            from_end(1)
+        ),
+        address,
+    )
 }
 
 #[cfg(test)]

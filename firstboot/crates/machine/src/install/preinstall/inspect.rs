@@ -77,17 +77,20 @@ impl DiskInspection {
 /// Inspects every ext, FAT and NTFS file system on the disk, the root volume of a volume group, and
 /// the label of a root pool. Fails only if this program is asked to stop.
 pub fn inspect_disk(system: &System, disk: &Disk) -> Result<DiskInspection> {
-    let mut devices = vec![(&disk.path, &disk.device_number, &disk.contents)];
-    for part in &disk.partitions {
-        devices.push((&part.path, &part.device_number, &part.contents));
-    }
-    let signatures = devices.into_iter().flat_map(|(device, number, contents)| {
-        let found = contents.signatures().iter();
-        found.map(move |signature| (device, number, signature))
+    let whole = disk
+        .contents
+        .signatures()
+        .iter()
+        .map(|found| (&disk.path, &disk.device_number, found));
+    let parts = disk.partitions.iter().flat_map(|part| {
+        part.contents
+            .signatures()
+            .iter()
+            .map(move |found| (&part.path, &part.device_number, found))
     });
 
     let mut result = DiskInspection::default();
-    for (device, number, signature) in signatures {
+    for (device, number, signature) in whole.chain(parts) {
         let kind = signature.kind;
         let inspect: fn(File, &Signature) -> io::Result<DiskInspection> = match kind {
             SignatureKind::Ext2 | SignatureKind::Ext3 | SignatureKind::Ext4 => {

@@ -53,7 +53,10 @@ fn writes_to_device(root: &Sysroot, pid: &str, fd: &str, numbers: &[&str]) -> bo
     if !proc_link::target(&link).is_some_and(|target| target.starts_with("/dev")) {
         return false;
     }
-    let number = link.metadata().ok().and_then(|it| block_device_number(&it));
+    let number = link
+        .metadata()
+        .ok()
+        .and_then(|metadata| block_device_number(&metadata));
     if !number.is_some_and(|found| numbers.contains(&found.as_str())) {
         return false;
     }

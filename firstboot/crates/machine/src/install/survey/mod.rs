@@ -79,10 +79,13 @@ fn inspect_disks(system: &System, disks: &[Disk]) -> Result<BTreeMap<String, Dis
 /// A server without LVM is not an error, since it may run any Linux.
 fn physical_volumes(system: &System) -> Result<Option<Vec<String>>> {
     match system.runner.run(&preinstall::list_volume_groups()) {
-        Ok(output) => {
-            let lines = output.stdout.lines().map(|line| line.trim().to_owned());
-            Ok(Some(lines.collect()))
-        }
+        Ok(output) => Ok(Some(
+            output
+                .stdout
+                .lines()
+                .map(|line| line.trim().to_owned())
+                .collect(),
+        )),
         Err(error) if ErrorClass::of(&error) == ErrorClass::Interrupted => Err(error),
         Err(error) => {
             log::debug!("cannot list the volume groups: {error:#}");

@@ -10,7 +10,7 @@ use cias_platform::storage::DISKLESS_MARKER;
 use cias_state::role::MasterRole;
 use cias_state::step::StepFinding;
 
-use super::super::data_disks::mounted_data_disks;
+use super::super::data_disks::{DataDisk, mounted_data_disks};
 use super::super::decide::{self, Chunkserver, round_trash_time};
 use super::super::dialect::Dialect;
 use super::super::mount_point::{MFS_MOUNT_POINT, is_moosefs_mounted};
@@ -178,8 +178,12 @@ fn wait_for_own_chunkserver(node: &StepContext, dialect: &Dialect, system: &Syst
 fn metaid_hint(system: &System) -> String {
     // The hint only adds to another error, so a failure to list the disks just omits it.
     let disks = mounted_data_disks(system).unwrap_or_default();
-    let mut points: Vec<String> = disks.into_iter().map(|disk| disk.mount_point).collect();
-    points.retain(|point| system.root.exists(&format!("{point}/.metaid")));
+    let has_metaid = |disk: &DataDisk| system.root.exists(&format!("{}/.metaid", disk.mount_point));
+    let points: Vec<String> = disks
+        .into_iter()
+        .filter(has_metaid)
+        .map(|disk| disk.mount_point)
+        .collect();
     if points.is_empty() {
         return String::new();
     }

@@ -38,11 +38,12 @@ fn pending_work(system: &System, disks: &[DataDisk]) -> Result<PendingWork> {
     // 1.6.27's packages leave the data directory to root. Only their init scripts change that, and
     // those are disabled.
     let mut directories = vec![MFS_DATA_DIR.to_owned()];
-    for disk in disks {
-        if disk.access == DiskAccess::ReadWrite {
-            directories.push(disk.mount_point.clone());
-        }
-    }
+    directories.extend(
+        disks
+            .iter()
+            .filter(|disk| disk.access == DiskAccess::ReadWrite)
+            .map(|disk| disk.mount_point.clone()),
+    );
     directories.retain(|directory| !is_owned_by(&system.root, directory, account));
 
     let wanted: &[MfsDaemon] = if wants_chunkserver(system, disks) {
