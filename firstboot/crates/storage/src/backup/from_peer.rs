@@ -40,13 +40,10 @@ fn archive_path(name: &str) -> String {
     format!("{LOCAL_BACKUP_DIR}/dump/{name}")
 }
 
-/// This node's newest archive, if it is newer than the `announced` one.
-fn unannounced_archive(root: &Sysroot, announced: Option<&HeldArchive>) -> Option<HeldArchive> {
+/// This node's newest archive.
+fn own_archive(root: &Sysroot) -> Option<HeldArchive> {
     let names = root.list_dir(&archive_path(""));
     let name = newest_gateway_archive(&names)?;
-    if announced.is_some_and(|announced| announced.name.as_str() >= name) {
-        return None;
-    }
     Some(HeldArchive {
         node: own_node(root)?,
         name: name.to_owned(),
@@ -54,10 +51,20 @@ fn unannounced_archive(root: &Sysroot, announced: Option<&HeldArchive>) -> Optio
     })
 }
 
+/// This node's newest archive, if it is newer than the announced one. A node without an archive
+/// does not read the announcement, so that a read error cannot fail a cluster that never uses it.
+fn unannounced_archive(root: &Sysroot) -> Result<Option<HeldArchive>> {
+    let Some(own) = own_archive(root) else {
+        return Ok(None);
+    };
+    let announced = ANNOUNCED_ARCHIVE.read(root)?;
+    let is_newer = announced.is_none_or(|announced| announced.name < own.name);
+    Ok(is_newer.then_some(own))
+}
+
 /// Tells the other nodes of a new archive on this one.
 pub fn announce_own_archive(root: &Sysroot) -> Result<()> {
-    let announced = ANNOUNCED_ARCHIVE.read(root)?;
-    let Some(archive) = unannounced_archive(root, announced.as_ref()) else {
+    let Some(archive) = unannounced_archive(root)? else {
         return Ok(());
     };
     ANNOUNCED_ARCHIVE.write(root, &archive)
@@ -71,8 +78,10 @@ fn current_copy(root: &Sysroot, archive: &HeldArchive) -> Option<String> {
 
 /// The name of an archive that is newer than this node's copy, on a node that is online.
 pub(super) fn newer_archive(root: &Sysroot) -> Option<String> {
-    let announced = ANNOUNCED_ARCHIVE.read(root).ok()?;
-    let archive = unannounced_archive(root, announced.as_ref()).or(announced)?;
+    let archive = match unannounced_archive(root).ok()? {
+        Some(own) => own,
+        None => ANNOUNCED_ARCHIVE.read(root).ok()??,
+    };
     if current_copy(root, &archive).is_some() {
         return None;
     }
@@ -146,6 +155,16 @@ mod tests {
         assert!(announce_own_archive(&root).is_err());
         assert!(copy_newest_archive(&Fake::default().on(tree.root())).is_err());
         assert!(root.path(GATEWAY_ARCHIVE).is_symlink());
+    }
+
+    #[test]
+    fn a_node_without_an_archive_does_not_read_the_announcement() {
+        let tree = Tree::from_text(&format!(
+            "/etc/pve/local -> nodes/a\n{GATEWAY_ARCHIVE} -> gateway-archive.json\n"
+        ));
+
+        announce_own_archive(&tree.root()).unwrap();
+        assert!(tree.root().path(GATEWAY_ARCHIVE).is_symlink());
     }
 
     #[test]
