@@ -3,7 +3,7 @@
 use std::io::{self, Read, Seek, SeekFrom};
 
 use cias_machine::facts::signatures::ext::ExtReader;
-use cias_machine::facts::signatures::ntfs;
+use cias_machine::facts::signatures::{FileSystemReader, ntfs};
 
 const BLOCK_SIZE: usize = 1024;
 const DISK_SIZE: u64 = 64 << 20;

@@ -6,8 +6,8 @@ use std::io;
 use cias_host::system::Sysroot;
 
 use crate::facts::disks::{Disk, Partition};
-use crate::facts::signatures::SignatureKind;
 use crate::facts::signatures::fat::FatReader;
+use crate::facts::signatures::{FileSystemReader, SignatureKind};
 
 /// The boot loaders that Proxmox's installer leaves on the ESP, the best first. Only shim boots
 /// under Secure Boot.

@@ -11,6 +11,7 @@
 use std::io::{self, Read, Seek};
 use std::ops::Range;
 
+use super::FileSystemReader;
 use super::bytes::{corrupt, join_u64, read_at, to_usize, u16_at, u32_at};
 
 /// Where the superblock begins, in bytes.
@@ -132,27 +133,6 @@ impl<D: Read + Seek> ExtReader<D> {
         } else {
             Err(corrupt("its superblock makes no sense"))
         }
-    }
-
-    /// The names in the directory `path`, such as `usr/lib`, or `""` for the root. Returns `None`
-    /// if there is no such directory. Links are not followed.
-    pub fn list_directory(&mut self, path: &str) -> io::Result<Option<Vec<String>>> {
-        let Some(inode) = self.lookup(path)?.filter(Inode::is_directory) else {
-            return Ok(None);
-        };
-        let entries = self.read_entries(&inode)?.into_iter().map(|(name, _)| name);
-        Ok(Some(
-            entries.filter(|name| name != "." && name != "..").collect(),
-        ))
-    }
-
-    /// The first `max_len` bytes of the regular file `path`, if there is one. Links are not
-    /// followed.
-    pub fn read_file(&mut self, path: &str, max_len: u64) -> io::Result<Option<Vec<u8>>> {
-        let Some(inode) = self.lookup(path)?.filter(Inode::is_file) else {
-            return Ok(None);
-        };
-        self.read_content(&inode, inode.size.min(max_len)).map(Some)
     }
 
     fn lookup(&mut self, path: &str) -> io::Result<Option<Inode>> {
@@ -373,6 +353,25 @@ impl<D: Read + Seek> ExtReader<D> {
             }
         }
         Ok(())
+    }
+}
+
+impl<D: Read + Seek> FileSystemReader for ExtReader<D> {
+    fn list_directory(&mut self, path: &str) -> io::Result<Option<Vec<String>>> {
+        let Some(inode) = self.lookup(path)?.filter(Inode::is_directory) else {
+            return Ok(None);
+        };
+        let entries = self.read_entries(&inode)?.into_iter().map(|(name, _)| name);
+        Ok(Some(
+            entries.filter(|name| name != "." && name != "..").collect(),
+        ))
+    }
+
+    fn read_file(&mut self, path: &str, max_len: u64) -> io::Result<Option<Vec<u8>>> {
+        let Some(inode) = self.lookup(path)?.filter(Inode::is_file) else {
+            return Ok(None);
+        };
+        self.read_content(&inode, inode.size.min(max_len)).map(Some)
     }
 }
 

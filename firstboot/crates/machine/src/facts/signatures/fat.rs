@@ -5,6 +5,7 @@
 
 use std::io::{self, Read, Seek};
 
+use super::FileSystemReader;
 use super::bytes::{corrupt, read_at, to_usize, u16_at, u32_at};
 
 const ENTRY_SIZE: usize = 32;
@@ -67,28 +68,6 @@ impl<D: Read + Seek> FatReader<D> {
             data_offset: (reserved_sectors + table_sectors) * u64::from(sector_size),
             root_cluster: u32_at(&boot, 0x2c),
         }))
-    }
-
-    /// The names in the directory `path`, such as `EFI/BOOT`, or `""` for the root. Returns `None`
-    /// if there is no such directory.
-    pub fn list_directory(&mut self, path: &str) -> io::Result<Option<Vec<String>>> {
-        let Some(directory) = self.lookup(path)?.filter(|entry| entry.is_directory) else {
-            return Ok(None);
-        };
-        let entries = self.read_entries(&directory)?;
-        let names = entries.into_iter().map(|entry| entry.name);
-        Ok(Some(
-            names.filter(|name| name != "." && name != "..").collect(),
-        ))
-    }
-
-    /// The first `max_len` bytes of the file `path`, if there is one.
-    pub fn read_file(&mut self, path: &str, max_len: u64) -> io::Result<Option<Vec<u8>>> {
-        let Some(file) = self.lookup(path)?.filter(|entry| !entry.is_directory) else {
-            return Ok(None);
-        };
-        self.read_chain(file.first_cluster, file.size.min(max_len))
-            .map(Some)
     }
 
     /// The size of the file `path` in bytes, if there is one.
@@ -166,6 +145,27 @@ impl<D: Read + Seek> FatReader<D> {
         }
         bytes.truncate(max_len);
         Ok(bytes)
+    }
+}
+
+impl<D: Read + Seek> FileSystemReader for FatReader<D> {
+    fn list_directory(&mut self, path: &str) -> io::Result<Option<Vec<String>>> {
+        let Some(directory) = self.lookup(path)?.filter(|entry| entry.is_directory) else {
+            return Ok(None);
+        };
+        let entries = self.read_entries(&directory)?;
+        let names = entries.into_iter().map(|entry| entry.name);
+        Ok(Some(
+            names.filter(|name| name != "." && name != "..").collect(),
+        ))
+    }
+
+    fn read_file(&mut self, path: &str, max_len: u64) -> io::Result<Option<Vec<u8>>> {
+        let Some(file) = self.lookup(path)?.filter(|entry| !entry.is_directory) else {
+            return Ok(None);
+        };
+        self.read_chain(file.first_cluster, file.size.min(max_len))
+            .map(Some)
     }
 }
 

@@ -71,7 +71,7 @@ fn swap(ends: &DiskEnds) -> Option<Signature> {
     })
 }
 
-fn ntfs(ends: &DiskEnds) -> Option<Signature> {
+pub(super) fn ntfs(ends: &DiskEnds) -> Option<Signature> {
     let known = ends.has_magic(3, b"NTFS    ") || ends.has_magic(3, b"EXFAT   ");
     known.then(|| Signature::new(SignatureKind::Ntfs, 3))
 }

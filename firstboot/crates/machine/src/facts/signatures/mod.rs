@@ -25,6 +25,16 @@ use serde::{Deserialize, Serialize};
 /// How much of each end of a disk is read, and what clearing a disk overwrites, in bytes.
 pub const SCANNED_END_SIZE: u64 = 2 << 20;
 
+/// A file system that is read without mounting it. Links are not followed.
+pub trait FileSystemReader {
+    /// The names in the directory `path`, such as `usr/lib`, or `""` for the root. Returns `None`
+    /// if there is no such directory.
+    fn list_directory(&mut self, path: &str) -> io::Result<Option<Vec<String>>>;
+
+    /// The first `max_len` bytes of the regular file `path`, if there is one.
+    fn read_file(&mut self, path: &str, max_len: u64) -> io::Result<Option<Vec<u8>>>;
+}
+
 /// What a signature stands for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -207,7 +217,7 @@ impl Signature {
 
     fn with_group(mut self, name: impl Into<String>, id: impl Into<String>) -> Self {
         // Both are shown on the screen, so control characters are removed.
-        let plain = |text: String| text.chars().filter(|c| !c.is_control()).collect();
+        let plain = |text: String| text.replace(char::is_control, "");
         self.group = Some(MemberGroup {
             name: plain(name.into()),
             id: plain(id.into()),

@@ -82,8 +82,7 @@ fn gpt_entries(ends: &DiskEnds, header: u64, sector: u64) -> PartitionTable {
 /// 55 AA also ends the boot sector of FAT and NTFS, and a boot loader alone has no entries. So the
 /// four entries must be valid too: either all zero, or with the status 00 or 80.
 fn dos(ends: &DiskEnds) -> Option<Signature> {
-    let boot_sector = ends.has_magic(3, b"NTFS    ")
-        || ends.has_magic(3, b"EXFAT   ")
+    let boot_sector = filesystems::ntfs(ends).is_some()
         || filesystems::bitlocker(ends).is_some()
         || ends.has_magic(0x36, b"FAT")
         || ends.has_magic(0x52, b"FAT32");

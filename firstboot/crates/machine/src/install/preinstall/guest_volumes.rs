@@ -1,9 +1,10 @@
 //! Recognises the volumes of guests on a disk that also holds their host's system.
 
 use std::fs::File;
-use std::io::{self, Read, Seek};
+use std::io::{self, Read};
 
 use super::inspect::ROOT_VOLUME;
+use crate::facts::signatures::FileSystemReader;
 use crate::facts::signatures::ext::{self, ExtReader};
 use crate::facts::signatures::lvm::{self, LogicalVolume};
 
@@ -52,9 +53,7 @@ fn are_in_volume(device: &File, name: &str) -> io::Result<bool> {
 }
 
 /// Whether the storage `local` has a guest's files. It may be this whole file system.
-pub(super) fn are_in_file_system<D: Read + Seek>(
-    file_system: &mut ExtReader<D>,
-) -> io::Result<bool> {
+pub(super) fn are_in_file_system(file_system: &mut impl FileSystemReader) -> io::Result<bool> {
     for storage in ["", LOCAL_STORAGE] {
         // `private` has the files of OpenVZ's containers.
         for content in ["images", "private"] {

@@ -23,7 +23,7 @@ use crate::facts::signatures::ext::{self, ExtReader};
 use crate::facts::signatures::fat::FatReader;
 use crate::facts::signatures::lvm::LogicalVolume;
 use crate::facts::signatures::zfs::ZfsLabel;
-use crate::facts::signatures::{Signature, SignatureKind, ntfs};
+use crate::facts::signatures::{FileSystemReader, Signature, SignatureKind, ntfs};
 use crate::install::esp;
 
 /// The logical volume that Proxmox's installer makes for the system.

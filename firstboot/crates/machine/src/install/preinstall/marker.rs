@@ -8,12 +8,11 @@
 //! A ZFS pool also has the marker's name as its comment. ZFS copies that into the label of every disk
 //! that joins the pool, so a mirror's new half is marked even though its ESP is not.
 
-use std::io::{self, Read, Seek};
+use std::io;
 
 use serde::{Deserialize, Serialize};
 
-use crate::facts::signatures::ext::ExtReader;
-use crate::facts::signatures::fat::FatReader;
+use crate::facts::signatures::FileSystemReader;
 
 /// The marker's file name, up to the build id that follows.
 pub const MARKER_PREFIX: &str = "cias-installed-";
@@ -49,32 +48,6 @@ impl std::fmt::Display for Installation {
             write!(out, " of the site {site:?}")?;
         }
         Ok(())
-    }
-}
-
-/// A file system that is read without mounting it.
-pub(crate) trait FileSystemReader {
-    fn list_directory(&mut self, path: &str) -> io::Result<Option<Vec<String>>>;
-    fn read_file(&mut self, path: &str, max_len: u64) -> io::Result<Option<Vec<u8>>>;
-}
-
-impl<D: Read + Seek> FileSystemReader for ExtReader<D> {
-    fn list_directory(&mut self, path: &str) -> io::Result<Option<Vec<String>>> {
-        Self::list_directory(self, path)
-    }
-
-    fn read_file(&mut self, path: &str, max_len: u64) -> io::Result<Option<Vec<u8>>> {
-        Self::read_file(self, path, max_len)
-    }
-}
-
-impl<D: Read + Seek> FileSystemReader for FatReader<D> {
-    fn list_directory(&mut self, path: &str) -> io::Result<Option<Vec<String>>> {
-        Self::list_directory(self, path)
-    }
-
-    fn read_file(&mut self, path: &str, max_len: u64) -> io::Result<Option<Vec<u8>>> {
-        Self::read_file(self, path, max_len)
     }
 }
 

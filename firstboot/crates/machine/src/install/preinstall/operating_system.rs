@@ -1,8 +1,8 @@
 //! Recognises the operating system in a file system by the names in its root directory.
 
-use std::io::{self, Read, Seek};
+use std::io;
 
-use crate::facts::signatures::ext::ExtReader;
+use crate::facts::signatures::FileSystemReader;
 
 /// How much of a file that names a release is read, in bytes.
 const MAX_RELEASE_FILE_SIZE: u64 = 4096;
@@ -11,8 +11,8 @@ const MAX_RELEASE_FILE_SIZE: u64 = 4096;
 const MAX_NAME_LEN: usize = 40;
 
 /// Names the Linux whose root or boot file system this is. `top_level` lists its root directory.
-pub(crate) fn detect_linux<D: Read + Seek>(
-    file_system: &mut ExtReader<D>,
+pub(crate) fn detect_linux(
+    file_system: &mut impl FileSystemReader,
     top_level: &[String],
 ) -> io::Result<Option<String>> {
     let has = |wanted: &str| top_level.iter().any(|name| name == wanted);
@@ -39,7 +39,7 @@ pub(crate) fn detect_windows(top_level: &[String]) -> Option<String> {
 }
 
 /// `Debian 7`, `CentOS release 6.5`, or `Linux` if nothing says more.
-fn read_release<D: Read + Seek>(file_system: &mut ExtReader<D>) -> io::Result<String> {
+fn read_release(file_system: &mut impl FileSystemReader) -> io::Result<String> {
     // Where both exist, the first is a link to the second, and links are not followed.
     for path in ["etc/os-release", "usr/lib/os-release"] {
         if let Some(text) = file_system.read_file(path, MAX_RELEASE_FILE_SIZE)?
