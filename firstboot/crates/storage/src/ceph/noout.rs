@@ -17,7 +17,6 @@ use cias_platform::cluster::{durability, liveness};
 use cias_platform::json_file::{JsonFile, Strict};
 use cias_platform::pmxcfs::cias::CEPH_NOOUT_DIR;
 use cias_platform::{capabilities, init, pmxcfs, programs};
-use cias_state::journal;
 use cias_state::role::MasterRole;
 use serde::{Deserialize, Serialize};
 
@@ -124,8 +123,7 @@ impl NooutKeeper {
 
     fn check_at(&mut self, system: &System, now: Duration) -> Result<()> {
         let root = &system.root;
-        let role = journal::read(root)?.and_then(|state| state.role);
-        let is_master = MasterRole::of(root, role).is_master();
+        let is_master = MasterRole::read(root)?.is_master();
         // In a shutdown of the site, nodes set their flags long before their OSDs stop.
         let is_shutdown = init::is_shutting_down(root)
             || ElectorView::read_fresh(root).is_some_and(|view| view.is_site_shutdown());

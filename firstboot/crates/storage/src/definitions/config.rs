@@ -440,10 +440,7 @@ pub(crate) fn fixed_mismatch(storage: &Storage, wanted: &WantedStorage) -> Optio
     }
 
     for (name, value) in &wanted.fixed {
-        let found = storage
-            .properties
-            .get(*name)
-            .map_or("nothing", String::as_str);
+        let found = storage.property(name).unwrap_or("nothing");
         if found != value {
             return Some(format!(
                 "{STORAGE_CFG}: {id}: {name}: found {found}, wanted {value}: {remedy}"

@@ -176,7 +176,7 @@ pub(super) fn lift(
 ) -> Option<StorageAction> {
     let property = api.retention_property;
     let limit = if job_limits(api, id, jobs).any(|limit| limit.is_none()) {
-        let current = storage.properties.get(property).map(String::as_str);
+        let current = storage.property(property);
         api.raised_retention(current, &format!("keep-last={}", default_count(id)))?
     } else {
         api.retention(KEEP_ALL)

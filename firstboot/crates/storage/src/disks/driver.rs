@@ -2,12 +2,12 @@
 //! its data is safe (docs/dev/design.md). The ext4 driver mounts ext3 without changing its format.
 
 use anyhow::Result;
-use cias_host::mounts;
 use cias_host::system::Sysroot;
 use cias_platform::capabilities;
 use cias_site::DataFilesystem;
 
 use super::data_mount_points;
+use crate::moosefs::mount_point::visible_mount;
 
 /// The type as which a data disk with this `format` is mounted.
 pub(crate) fn mount_type(root: &Sysroot, format: DataFilesystem) -> DataFilesystem {
@@ -25,11 +25,9 @@ pub fn warnings(root: &Sysroot) -> Result<Vec<String>> {
         return Ok(Vec::new());
     }
 
-    let mounts = mounts::all(root);
     let mut warnings = Vec::new();
     for point in data_mount_points(root)? {
-        let mount = mounts.iter().rfind(|mount| mount.point == point);
-        if mount.is_some_and(|mount| mount.fs_type == "ext3") {
+        if visible_mount(root, &point).is_some_and(|mount| mount.fs_type == "ext3") {
             warnings.push(format!(
                 "{point} is mounted by the ext3 driver, with which a power cut can lose flushed \
                  writes: the ext4 driver takes it at the next boot, if /etc/fstab has the type \

@@ -3,14 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Result;
-use cias_host::files;
 use cias_host::system::Sysroot;
 use cias_machine::data_disks::FormatRecord;
 use cias_platform::json_file::{JsonFile, Strict};
-use cias_state::runtime::RUN_DIR;
 use serde::{Deserialize, Serialize};
 
 use super::osd_disks::OsdDisk;
+use crate::moosefs::daemon::lock_in_run_dir;
 
 static RECORD_FILE: JsonFile<DiskRecord, Strict> =
     JsonFile::local("/var/lib/cias/disks.json", 0o644);
@@ -53,8 +52,7 @@ impl DiskRecord {
     }
 
     pub(crate) fn update(root: &Sysroot, change: impl FnOnce(&mut Self)) -> Result<()> {
-        files::create_dir(&root.path(RUN_DIR), 0o755)?;
-        let _lock = files::lock_blocking(&root.path(RECORD_LOCK_FILE))?;
+        let _lock = lock_in_run_dir(root, RECORD_LOCK_FILE)?;
         let old = Self::read(root)?;
         let mut new = old.clone();
         change(&mut new);

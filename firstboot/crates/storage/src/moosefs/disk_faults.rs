@@ -101,8 +101,7 @@ fn faults_of(disks: Vec<ServedDisk>) -> Vec<DiskFault> {
 /// All disks of the chunkserver at `address`.
 pub fn served_disks(address: Ipv4Addr) -> Result<Vec<ServedDisk>> {
     let server = SocketAddrV4::new(address, CHUNKSERVER_PORT);
-    protocol::send_message(server, LIST_DISKS, &[])
-        .and_then(|mut stream| protocol::read_reply(LIST_DISKS + 1, &mut stream))
+    protocol::exchange(server, LIST_DISKS, &[])
         .and_then(|reply| parse(&reply).context("its list is cut short"))
         .with_context(|| format!("asking mfschunkserver at {server} for its disks"))
 }

@@ -77,8 +77,7 @@ pub fn list_chunkservers(dialect: &Dialect, server: SocketAddrV4) -> Result<Vec<
 pub fn read_checksums(address: Ipv4Addr, id: u64, version: u32) -> Result<Option<Vec<u32>>> {
     let server = SocketAddrV4::new(address, CHUNKSERVER_PORT);
     let request = [&id.to_be_bytes()[..], &version.to_be_bytes()].concat();
-    send_message(server, GET_CHECKSUMS, &request)
-        .and_then(|mut stream| read_reply(GET_CHECKSUMS + 1, &mut stream))
+    exchange(server, GET_CHECKSUMS, &request)
         .and_then(|reply| parse_checksums(&request, &reply))
         .with_context(|| format!("asking the chunkserver at {server} for checksums"))
 }
@@ -104,9 +103,12 @@ fn parse_checksums(request: &[u8], reply: &[u8]) -> Result<Option<Vec<u32>>> {
 
 /// Sends a request and returns the body of the reply.
 pub(super) fn send_request(server: SocketAddrV4, kind: u32, body: &[u8]) -> Result<Vec<u8>> {
-    send_message(server, kind, body)
-        .and_then(|mut stream| read_reply(kind + 1, &mut stream))
-        .with_context(|| format!("asking mfsmaster at {server}"))
+    exchange(server, kind, body).with_context(|| format!("asking mfsmaster at {server}"))
+}
+
+/// Sends a request to any daemon, and returns the body of its reply.
+pub(super) fn exchange(server: SocketAddrV4, kind: u32, body: &[u8]) -> Result<Vec<u8>> {
+    read_reply(kind + 1, &mut send_message(server, kind, body)?)
 }
 
 /// Sends a message on a new connection.

@@ -107,7 +107,7 @@ fn writable_disks(root: &Sysroot) -> Result<Vec<String>> {
 pub(super) fn nas_mount_points(storage_cfg: &str, node: &str) -> Vec<String> {
     let mut points = Vec::new();
     for storage in storage::parse_storage_cfg(storage_cfg).values() {
-        let content = storage.properties.get("content");
+        let content = storage.property("content");
         if matches!(storage.kind.as_str(), "nfs" | "cifs")
             && content.is_some_and(|content| content.contains("backup"))
             && storage.is_usable_on(node)
@@ -185,11 +185,8 @@ impl Copier {
         }
 
         let mut points = writable_disks(root)?;
-        if !self.nas_points.is_empty() {
-            let role = journal::read(root)?.and_then(|state| state.role);
-            if MasterRole::of(root, role).is_master() {
-                points.extend_from_slice(&self.nas_points);
-            }
+        if !self.nas_points.is_empty() && MasterRole::read(root)?.is_master() {
+            points.extend_from_slice(&self.nas_points);
         }
         Ok(points)
     }

@@ -204,28 +204,25 @@ pub fn steps(site: &Site, identity: &NodeIdentity, role: MasterRole) -> Vec<Box<
 }
 
 fn steps_for(node: &StepContext) -> Vec<Box<dyn Step>> {
-    let mut steps = vec![
-        boxed_step(node, files::WRITE_CONFIG, true),
-        boxed_step(node, daemons::RUN_DAEMONS, false),
-    ];
+    let mut steps = vec![files::WRITE_CONFIG, daemons::RUN_DAEMONS];
     if node.role.is_master() {
-        steps.push(boxed_step(node, master::RUN_METADATA_SERVER, false));
+        steps.push(master::RUN_METADATA_SERVER);
     }
-    steps.push(boxed_step(node, mount::MOUNT_MOOSEFS, false));
-    steps.push(boxed_step(node, copies::SET_COPIES, false));
+    steps.push(mount::MOUNT_MOOSEFS);
+    steps.push(copies::SET_COPIES);
     if node.role == MasterRole::Founder {
-        steps.push(boxed_step(node, restorable::SAVE_FIRST_CHANGES, false));
+        steps.push(restorable::SAVE_FIRST_CHANGES);
     }
-    steps.push(boxed_step(node, restorable::FETCH_METADATA, false));
-    steps
-}
+    steps.push(restorable::FETCH_METADATA);
 
-fn boxed_step(node: &StepContext, inner: MooseFsStep, is_first: bool) -> Box<dyn Step> {
-    Box::new(StepAdapter {
-        node: node.clone(),
-        inner,
-        is_first,
-    })
+    let adapt = |(index, inner)| -> Box<dyn Step> {
+        Box::new(StepAdapter {
+            node: node.clone(),
+            inner,
+            is_first: index == 0,
+        })
+    };
+    steps.into_iter().enumerate().map(adapt).collect()
 }
 
 /// Checks that the metadata server's name resolves to the VIP. The daemons look it up only in
