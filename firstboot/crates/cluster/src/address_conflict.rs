@@ -384,7 +384,10 @@ pub fn release_address(
     address: Ipv4Addr,
     local_addresses: &[LocalAddress],
 ) -> Result<()> {
-    for local in local_addresses.iter().filter(|it| it.address == address) {
+    for local in local_addresses
+        .iter()
+        .filter(|local| local.address == address)
+    {
         let address = format!("{address}/{}", local.prefix);
         let delete = Command::new("ip").args(["addr", "del", &address, "dev", &local.interface]);
         system.runner.run(&delete)?;

@@ -1,7 +1,7 @@
 //! The ledger on the cluster's file system: one file for each row of addresses, so that all of them
 //! stay below its limit of 128 KiB a file (docs/dev/facts.md 15).
 
-use std::io::{self, ErrorKind};
+use std::io::ErrorKind;
 
 use anyhow::{Context, Result};
 use cias_election::founder::ledger::Ledger;
@@ -19,16 +19,26 @@ use cias_state::runtime;
 pub fn read(root: &Sysroot) -> Result<Ledger> {
     require_mounted(root, "the ledger cannot be read")?;
 
-    let is_denied = |error: &anyhow::Error| {
-        error.downcast_ref().map(io::Error::kind) == Some(ErrorKind::PermissionDenied)
-    };
-    let rows = match root.try_list_dir(LEDGER_DIR) {
-        Err(error) if is_denied(&error) => return Err(not_root_error()),
-        rows => rows?,
-    };
-
     let mut ledger = Ledger::default();
-    for name in rows.iter().filter(|name| name.parse::<u8>().is_ok()) {
+    // A missing directory is an empty ledger; an unreadable one is an error.
+    let mut rows = match std::fs::read_dir(root.path(LEDGER_DIR)) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(ledger),
+        Err(error) if error.kind() == ErrorKind::PermissionDenied => return Err(not_root_error()),
+        entries => entries
+            .and_then(|entries| {
+                entries
+                    .map(|entry| Ok(entry?.file_name()))
+                    .collect::<std::io::Result<Vec<_>>>()
+            })
+            .with_context(|| format!("reading {LEDGER_DIR}"))?,
+    };
+    rows.sort();
+
+    for name in rows
+        .iter()
+        .filter_map(|name| name.to_str())
+        .filter(|name| name.parse::<u8>().is_ok())
+    {
         let file = format!("{LEDGER_DIR}/{name}");
         let text =
             std::fs::read_to_string(root.path(&file)).with_context(|| format!("reading {file}"))?;

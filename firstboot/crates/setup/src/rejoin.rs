@@ -101,28 +101,33 @@ pub fn wait_for_membership_verdict(root: &Sysroot) -> Result<()> {
         return Ok(());
     }
 
-    let command_line = "cias await-verdict";
-    command::logged(root, command_line, logging::FIRSTBOOT_LOG, |system| {
-        let has_verdict =
-            || root.exists(runtime::IDENTITY_CONFIRMED_MARKER) || root.exists(pause::REJOIN_MARKER);
-        let view_with_peers =
-            || ElectorView::read_fresh(root).filter(|view| view.reachable().count() > 1);
+    command::logged(
+        root,
+        "cias await-verdict",
+        logging::FIRSTBOOT_LOG,
+        |system| {
+            let has_verdict = || {
+                root.exists(runtime::IDENTITY_CONFIRMED_MARKER) || root.exists(pause::REJOIN_MARKER)
+            };
+            let view_with_peers =
+                || ElectorView::read_fresh(root).filter(|view| view.reachable().count() > 1);
 
-        // The switch port may block at first.
-        let hears_cluster = Wait::new(system.runner, port_delay::MAX_FORWARDING_DELAY)
-            .until(|| Ok(has_verdict() || view_with_peers().is_some()))?;
-        if hears_cluster {
-            Wait::new(system.runner, MASTER_TIMEOUT).until(|| {
-                Ok(has_verdict()
-                    || view_with_peers().is_some_and(|view| is_in_current_voter_set(&view)))
-            })?;
-        }
+            // The switch port may block at first.
+            let hears_cluster = Wait::new(system.runner, port_delay::MAX_FORWARDING_DELAY)
+                .until(|| Ok(has_verdict() || view_with_peers().is_some()))?;
+            if hears_cluster {
+                Wait::new(system.runner, MASTER_TIMEOUT).until(|| {
+                    Ok(has_verdict()
+                        || view_with_peers().is_some_and(|view| is_in_current_voter_set(&view)))
+                })?;
+            }
 
-        // A removed node is about to reboot, and must not start the cluster's services first.
-        Wait::new(system.runner, REBOOT_TIMEOUT)
-            .until(|| Ok(!root.exists(pause::REJOIN_MARKER)))?;
-        Ok(())
-    })
+            // A removed node is about to reboot, and must not start the cluster's services first.
+            Wait::new(system.runner, REBOOT_TIMEOUT)
+                .until(|| Ok(!root.exists(pause::REJOIN_MARKER)))?;
+            Ok(())
+        },
+    )
 }
 
 /// Is this node in the newest voter set? Every majority knows that set, and a removed node is not

@@ -20,7 +20,6 @@ use cias_platform::cluster::{self, conf, conf_recovery, durability, node_files, 
 use cias_platform::guests::GuestKind;
 use cias_platform::pmxcfs;
 use cias_platform::pmxcfs::cias::{PENDING_REMOVALS, REMOVED_NODES_DIR};
-use cias_site::NodeIdentity;
 use cias_state::catalog;
 use cias_storage::moosefs::key_rounds;
 use nix::fcntl::Flock;
@@ -55,9 +54,14 @@ pub(super) fn lock_removals(local_node: &LocalNode) -> Result<Flock<File>> {
 /// The ledger's entry with this name or address, even a retired one.
 pub(super) fn ledger_entry(local_node: &LocalNode, name_or_address: &str) -> Result<LedgerEntry> {
     let ledger = ledger_store::read(local_node.root)?;
-    let is_named =
-        |node: &NodeIdentity| peers::matches_node(name_or_address, &node.name, node.address);
-    if let Some(entry) = ledger.entries().find(|entry| is_named(&entry.identity)) {
+    let found = ledger.entries().find(|entry| {
+        peers::matches_node(
+            name_or_address,
+            &entry.identity.name,
+            entry.identity.address,
+        )
+    });
+    if let Some(entry) = found {
         return Ok(entry.clone());
     }
 
@@ -290,7 +294,11 @@ fn arm_after_departure(local_node: &LocalNode, departed: &str) -> Result<Vec<Str
 }
 
 fn notify_of_removal(local_node: &LocalNode, record: &RemovalRecord, done: &mut OperationReport) {
-    let name = &record.notice.name;
+    let RemovalNotice {
+        name,
+        extra_recipient,
+        ..
+    } = &record.notice;
     let (kind, verb) = if record.has_left {
         (event::EventKind::Left, "has left")
     } else {
@@ -300,7 +308,7 @@ fn notify_of_removal(local_node: &LocalNode, record: &RemovalRecord, done: &mut 
     let event = local_node.event(kind, &format!("{name} {verb}"), remedy, &done.lines());
     cias_notify::send_event(local_node.system, &local_node.site, event.clone());
 
-    if let Some(address) = &record.notice.extra_recipient
+    if let Some(address) = extra_recipient
         && address != mail::recipient(&local_node.site)
     {
         let failure =
@@ -334,8 +342,7 @@ fn clean_up_after(
 
     // Keep the configurations of the guests that could not be moved.
     let kept = format!("{REMOVED_NODES_DIR}/{name}");
-    let directories = GuestKind::ALL.map(GuestKind::dir_name);
-    for kind in directories {
+    for kind in GuestKind::ALL.map(GuestKind::dir_name) {
         for file in root.try_list_dir(&format!("{node_directory}/{kind}"))? {
             // The prefix keeps pmxcfs from taking the file for a guest, as it does any
             // `NUMBER.conf`.
@@ -345,13 +352,16 @@ fn clean_up_after(
             )?;
         }
     }
-    for file in root.try_list_dir(&kept)? {
-        if directories.iter().any(|kind| file.starts_with(kind)) {
-            follow_ups.push(format!(
-                "{kept}/{file} is of a guest whose disks are on {name}"
-            ));
-        }
-    }
+    follow_ups.extend(
+        root.try_list_dir(&kept)?
+            .iter()
+            .filter(|file| {
+                GuestKind::ALL
+                    .iter()
+                    .any(|kind| file.starts_with(kind.dir_name()))
+            })
+            .map(|file| format!("{kept}/{file} is of a guest whose disks are on {name}")),
+    );
 
     cias_health::alerts::hand_alerts_to_master(root, name)?;
     for entry in catalog::cluster_entries_of(name) {

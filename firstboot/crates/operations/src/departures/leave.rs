@@ -202,8 +202,10 @@ fn leave_cluster(local_node: &LocalNode, notice: &RemovalNotice) -> Result<Opera
 
     stack::withdraw_with_dependents(system)?;
 
-    let mut others = peers::all(root)?;
-    others.retain(|peer| peer.name != notice.name);
+    let others: Vec<ClusterPeer> = peers::all(root)?
+        .into_iter()
+        .filter(|peer| peer.name != notice.name)
+        .collect();
     let mut done = notice.report.clone();
     if members::is_cluster_configured(root) {
         done = ask_to_be_forgotten(local_node, &others, notice)?;

@@ -112,10 +112,14 @@ pub fn begin(
             Confirmation::DryRun => None,
             _ => Some(coordinator::lock(local_node, "`cias maintenance`")?),
         };
-        let mut options = EvacuationOptions::default();
-        if stops_guests {
-            options.consent = StopConsent::AnyGuest;
-        }
+        let options = EvacuationOptions {
+            consent: if stops_guests {
+                StopConsent::AnyGuest
+            } else {
+                StopConsent::NoGuest
+            },
+            ..EvacuationOptions::default()
+        };
         done = evacuate_this_node(local_node, is_forced, options, confirmation)?;
     } else {
         if confirmation != Confirmation::DryRun {
@@ -322,7 +326,7 @@ fn bring_all_back(
     let try_return = |planned: &GuestMove| {
         let is_live_only = migrations
             .iter()
-            .any(|it| it.id == planned.id && it.is_live_only);
+            .any(|migration| migration.id == planned.id && migration.is_live_only);
         let result = bring_back(local_node, planned, is_live_only, is_dry_run);
         Ok((planned.id, result))
     };

@@ -149,20 +149,22 @@ fn confirm_new_tokens(root: &Sysroot, report: &mut OperationReport) -> Result<()
 /// The keys of the secrets that are on old media, and that only the administrator can replace.
 fn unchanged_secrets(site: &Site) -> Vec<&'static str> {
     let secrets = &site.secrets;
-    let mut keys = vec!["site.root_password_hash"];
-    if secrets.gateway_password_hash.is_some() {
-        keys.push("site.secrets.gateway_password_hash");
-    }
-    if secrets.relay_password.is_some() {
-        keys.push("site.secrets.relay_password");
-    }
-    if !secrets.storage.is_empty() {
-        keys.push("site.secrets.storage");
-    }
-    if site.notify.webhook.is_some() {
-        keys.push("notify.webhook");
-    }
-    keys
+    let keys = [
+        ("site.root_password_hash", true),
+        (
+            "site.secrets.gateway_password_hash",
+            secrets.gateway_password_hash.is_some(),
+        ),
+        (
+            "site.secrets.relay_password",
+            secrets.relay_password.is_some(),
+        ),
+        ("site.secrets.storage", !secrets.storage.is_empty()),
+        ("notify.webhook", site.notify.webhook.is_some()),
+    ];
+    keys.into_iter()
+        .filter_map(|(key, is_set)| is_set.then_some(key))
+        .collect()
 }
 
 /// The secrets of an interrupted rotation, which some nodes may have already.

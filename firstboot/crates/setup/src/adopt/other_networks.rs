@@ -38,9 +38,11 @@ pub(super) fn refusals(root: &Sysroot, site: &Site, nics: &[Nic]) -> Vec<String>
     };
 
     let mut refusals = Vec::new();
-    for stanza in read_stanzas(root, INTERFACES_FILE) {
-        let name = stanza.name;
-        if stanza.is_network && !ours.contains(&name) {
+    for Stanza {
+        name, is_network, ..
+    } in read_stanzas(root, INTERFACES_FILE)
+    {
+        if is_network && !ours.contains(&name) {
             refusals.push(format!(
                 "{INTERFACES_FILE}: found {name}, which the new file would not have: move it to a file in {directory} and name its NICs in \
                  network.ports.except, or remove it"

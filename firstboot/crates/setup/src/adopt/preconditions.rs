@@ -14,6 +14,12 @@ use cias_platform::{cluster, init, pmxcfs};
 use cias_site::Site;
 use cias_state::journal::{self, JournalState};
 
+/// Files that a cluster may have left on a node (docs/dev/facts.md 16).
+fn cluster_files(root: &Sysroot) -> [&'static str; 3] {
+    let stack = cluster::of(root);
+    [stack.shared_conf, stack.local_conf, stack.key_file]
+}
+
 /// What the preconditions are checked against.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ServerSurvey {
@@ -35,15 +41,13 @@ pub(crate) struct ServerSurvey {
 
 impl ServerSurvey {
     pub(crate) fn read(root: &Sysroot, facts: &ServerFacts) -> Result<Self> {
-        let stack = cluster::of(root);
-        // What a cluster may have left on a node (docs/dev/facts.md 16).
-        let mut cluster_files = vec![stack.shared_conf, stack.local_conf, stack.key_file];
-        cluster_files.retain(|path| root.exists(path));
-
         Ok(Self {
             pve_version: facts.hardware.pve_version.clone(),
             is_pmxcfs_mounted: root.exists(pmxcfs::LOCAL_NODE_LINK),
-            cluster_files,
+            cluster_files: cluster_files(root)
+                .into_iter()
+                .filter(|path| root.exists(path))
+                .collect(),
             guests: GuestList::read(root)
                 .ok()
                 .map(|list| list.ids.keys().map(ToString::to_string).collect()),

@@ -17,7 +17,7 @@ use cias_state::journal;
 use cias_state::repeated_error::RepeatedError;
 use cias_state::reporter::Reporter;
 
-use super::fastest_nic::SlowBonds;
+use super::fastest_nic::FastestNicSelector;
 use crate::bond;
 use crate::bond::decide::{BondAction, NicView, decide};
 use crate::identity::hardware;
@@ -36,7 +36,7 @@ pub fn start(root: &Sysroot, site: &Site, facts: &ServerFacts, time_scale: u32) 
         time_scale,
         observed: Observation::default(),
         usb_indexes: BTreeMap::new(),
-        slow_bonds: SlowBonds::new(),
+        selector: FastestNicSelector::default(),
     };
     let root = root.clone();
     std::thread::spawn(move || {
@@ -57,14 +57,14 @@ pub fn start(root: &Sysroot, site: &Site, facts: &ServerFacts, time_scale: u32) 
     });
 }
 
-pub(super) struct NicWatcher {
-    pub(super) site: Site,
-    pub(super) facts: ServerFacts,
-    pub(super) time_scale: u32,
+struct NicWatcher {
+    site: Site,
+    facts: ServerFacts,
+    time_scale: u32,
     observed: Observation,
     /// The interface index of each USB NIC, which changes when it is plugged in again.
     usb_indexes: BTreeMap<String, String>,
-    pub(super) slow_bonds: SlowBonds,
+    selector: FastestNicSelector,
 }
 
 #[derive(Default)]
@@ -128,7 +128,8 @@ impl NicWatcher {
             .is_some_and(|active| !configured.contains(active));
         if is_outdated || !nics.iter().any(needs_probe) {
             self.observed.probe = None;
-            return self.prefer_fastest_nics(root);
+            let (site, facts) = (&self.site, &self.facts);
+            return self.selector.check(root, site, facts, self.time_scale);
         }
 
         self.probe(root, &nics)?;
@@ -273,20 +274,20 @@ impl NicWatcher {
         Some(views.swap_remove(turn).name)
     }
 
-    /// For how long spanning tree may block a port.
-    pub(super) fn longest_blocking(&self) -> Duration {
-        DiscoveryTiming::default().listen / self.time_scale
-    }
-
     fn view(&self, nic: &RecordedNic) -> NicView {
-        let received = self.observed.received.get(&nic.name);
+        let longest_blocking = DiscoveryTiming::default().listen / self.time_scale;
         let link = self.observed.links.get(&nic.name);
         NicView {
             name: nic.name.clone(),
             state: nic.state,
             has_link: link.is_some_and(|(has_link, _)| *has_link),
-            has_waited: link.is_some_and(|(_, since)| since.elapsed() >= self.longest_blocking()),
-            received: received.copied().unwrap_or_default(),
+            has_waited: link.is_some_and(|(_, since)| since.elapsed() >= longest_blocking),
+            received: self
+                .observed
+                .received
+                .get(&nic.name)
+                .copied()
+                .unwrap_or_default(),
         }
     }
 }

@@ -1,6 +1,7 @@
 //! The steps that carry out the plan. They decide nothing.
 
 use std::os::unix::fs::MetadataExt;
+use std::sync::LazyLock;
 
 use anyhow::Result;
 use cias_host::files;
@@ -115,9 +116,12 @@ pub(super) fn replace_with_backup(root: &Sysroot, path: &str, content: &[u8]) ->
 /// interface and that would take effect at the next boot.
 pub(super) struct RemoveStrayFileStep;
 
+static REMOVE_STRAY_STEP_NAME: LazyLock<String> =
+    LazyLock::new(|| format!("remove a stray {PENDING_INTERFACES_FILE}"));
+
 impl Step for RemoveStrayFileStep {
     fn name(&self) -> &'static str {
-        "remove a stray /etc/network/interfaces.new"
+        &REMOVE_STRAY_STEP_NAME
     }
 
     fn check(&self, system: &System) -> Result<StepFinding> {

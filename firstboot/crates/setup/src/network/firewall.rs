@@ -99,6 +99,13 @@ pub(super) fn apply(system: &System, site: &Site) -> Result<()> {
     Ok(())
 }
 
+fn member_addresses(system: &System) -> Vec<Ipv4Addr> {
+    peers::all_or_warn(&system.root)
+        .iter()
+        .map(|peer| peer.address)
+        .collect()
+}
+
 fn wanted_chains(system: &System, site: &Site) -> [OwnChain; 2] {
     let mut access = OwnChain {
         name: ACCESS_CHAIN,
@@ -121,9 +128,9 @@ fn wanted_chains(system: &System, site: &Site) -> [OwnChain; 2] {
                 .push(format!("-d {node}/32 -j {ACCESS_CHAIN}"));
         }
     } else {
-        let peers = peers::all_or_warn(&system.root);
-        let members: Vec<_> = peers.iter().map(|peer| peer.address).collect();
-        access.rules.extend(open_storage_rules(site, &members));
+        access
+            .rules
+            .extend(open_storage_rules(site, &member_addresses(system)));
     }
 
     let nat_addresses = wan::read_nat_addresses(&system.root, site);

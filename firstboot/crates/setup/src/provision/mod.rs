@@ -127,8 +127,8 @@ fn ordered_steps(
         steps.extend(gateway::steps(site));
     }
 
-    if let Some(channel) = site.proxmox.repository.clone() {
-        steps.push(Box::new(RepositoryStep { channel }));
+    if let Some(repository) = RepositoryStep::new(site) {
+        steps.push(Box::new(repository));
     }
     steps.push(Box::new(KeepGatewayArchive::new(site)));
     steps.push(Box::new(MaintainInventory::new(site, master_role)));

@@ -4,13 +4,21 @@ use anyhow::Result;
 use cias_host::files;
 use cias_host::system::System;
 use cias_platform::repositories::AptSources;
+use cias_site::Site;
 use cias_state::step::{Step, StepFinding};
 
 /// The value that was last applied. Until the site has another, the sources are the administrator's.
 const APPLIED_REPOSITORY: &str = "/var/lib/cias/repository";
 
 pub(crate) struct RepositoryStep {
-    pub(super) channel: String,
+    channel: String,
+}
+
+impl RepositoryStep {
+    pub(crate) fn new(site: &Site) -> Option<Self> {
+        let channel = site.proxmox.repository.clone()?;
+        Some(Self { channel })
+    }
 }
 
 impl Step for RepositoryStep {

@@ -97,10 +97,12 @@ fn parse(files: &GuestFiles) -> (Storages, Vec<GuestConfig>) {
 /// The restores that this node's guests would need with these `files`. Does not read `/etc/pve`.
 pub(crate) fn plan_recovery(local_node: &LocalNode, files: &GuestFiles) -> Plan {
     let running = running_guests(local_node.root);
-    let (storages, mut configs) = parse(files);
+    let (storages, configs) = parse(files);
     let mut inventory = Inventory::default();
-    configs.retain(|config| !running.contains(&config.id));
-    for config in configs {
+    for config in configs
+        .into_iter()
+        .filter(|config| !running.contains(&config.id))
+    {
         let mut guest = Guest::new(config, &local_node.identity.name, GuestState::Stopped);
         look_for_disks(local_node.system, &storages, &mut guest);
         guest.archive = Ok("its newest archive".to_owned());

@@ -293,7 +293,11 @@ fn gather_holdings(
     local_node: &LocalNode,
     journal: &RebuildJournal,
 ) -> Result<BTreeMap<String, NodeHoldings>> {
-    let (members, lost_nodes) = (&journal.members, &journal.lost_nodes);
+    let RebuildJournal {
+        members,
+        lost_nodes,
+        ..
+    } = journal;
     if let Some(old) = members.iter().find(|peer| peer.keys.is_none()) {
         return Err(refused(format!(
             "{} has never published its ssh keys, without which it cannot be reached meanwhile: upgrade it",
@@ -391,7 +395,7 @@ fn recreate_cluster(local_node: &LocalNode, journal: &RebuildJournal) -> Result<
     Ok(warnings)
 }
 
-/// Writes `texts`, which are by their paths below `/etc/pve`.
+/// Writes `texts`, which are keyed by their paths below `/etc/pve`.
 pub(super) fn write_to_pmxcfs(root: &Sysroot, texts: &BTreeMap<String, String>) -> Result<()> {
     for (path, text) in texts {
         let file = root.path(&pmxcfs::path(path));

@@ -225,11 +225,14 @@ pub(crate) fn join(local_node: &LocalNode, founder: &ClusterPeer) -> Result<()> 
         dissolve(local_node, &founder.name)?;
     }
 
-    let keys = founder.keys.clone();
+    let keys = founder
+        .keys
+        .clone()
+        .context("the founder's keys are not known")?;
     let welcome = JoinWelcome {
         master: founder.name.clone(),
         address: founder.address,
-        host_keys: keys.context("the founder's keys are not known")?.host,
+        host_keys: keys.host,
         cluster: local_node.site.site.cluster_name.clone(),
         warning: None,
         links: pvecm::LinkAddresses::new(),

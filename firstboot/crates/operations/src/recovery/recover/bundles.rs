@@ -73,9 +73,10 @@ pub fn export(local_node: &LocalNode, file: &Path) -> Result<OperationReport> {
     }
     store::export(root, &root.path(&shown))?;
 
-    let bundle = FoundBundle::read(root, &shown)?;
-    let version = bundle.version;
-    report.steps.push(if bundle.header.has_metadata() {
+    let FoundBundle {
+        header, version, ..
+    } = FoundBundle::read(root, &shown)?;
+    report.steps.push(if header.has_metadata() {
         format!("{shown} has the settings, and version {version} of the metadata")
     } else {
         format!("{shown} has the settings")

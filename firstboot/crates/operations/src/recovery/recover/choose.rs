@@ -40,9 +40,12 @@ pub(super) fn choose_bundles<'a>(
 
     let mut sources = Vec::from_iter(given);
     for (node, survey) in surveys {
-        for bundle in &survey.bundles {
-            sources.push(BundleSource { node, bundle });
-        }
+        sources.extend(
+            survey
+                .bundles
+                .iter()
+                .map(|bundle| BundleSource { node, bundle }),
+        );
     }
     if let Some(given) = given {
         sources.retain(|other| other.bundle.header.file_system == given.bundle.header.file_system);
@@ -55,8 +58,10 @@ pub(super) fn choose_bundles<'a>(
     let &metadata = sources
         .iter()
         .max_by_key(|source| {
-            let (header, version) = (&source.bundle.header, source.bundle.version);
-            (chunks_of(source), header.recoveries, header.term, version)
+            let FoundBundle {
+                header, version, ..
+            } = source.bundle;
+            (chunks_of(source), header.recoveries, header.term, *version)
         })
         .ok_or("this cluster already runs the storage that the bundles are of")?;
 

@@ -47,9 +47,11 @@ pub(crate) fn survey(local_node: &LocalNode) -> Result<NodeSurvey> {
             survey.faults.push(format!("{error:#}"));
         }
     }
-    for point in missing {
-        survey.faults.push(format!("{point} is not mounted"));
-    }
+    survey.faults.extend(
+        missing
+            .iter()
+            .map(|point| format!("{point} is not mounted")),
+    );
     Ok(survey)
 }
 

@@ -102,9 +102,12 @@ pub(super) fn make(
     let mut doubts = Vec::new();
     for peer in members {
         let survey = local_node.request(peer, request::SurveyRecovery)?;
-        for fault in &survey.faults {
-            doubts.push(format!("{}: {fault}", peer.name));
-        }
+        doubts.extend(
+            survey
+                .faults
+                .iter()
+                .map(|fault| format!("{}: {fault}", peer.name)),
+        );
         surveys.insert(peer.name.clone(), survey);
     }
     let given = given

@@ -276,9 +276,12 @@ fn current_state(local_node: &LocalNode, chunks: &[FileChunk]) -> Result<Vec<Fil
         let file = std::slice::from_ref(&group[0].file);
         let all = file_health::list_chunks(local_node.system, file, group[0].has_different_copies)?;
         let by_index: BTreeMap<_, _> = all.iter().map(|chunk| (chunk.index, chunk)).collect();
-        for chunk in group {
-            current.extend(by_index.get(&chunk.index).copied().cloned());
-        }
+        current.extend(
+            group
+                .iter()
+                .filter_map(|chunk| by_index.get(&chunk.index).copied())
+                .cloned(),
+        );
     }
     Ok(current)
 }

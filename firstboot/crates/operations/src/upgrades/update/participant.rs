@@ -153,9 +153,13 @@ fn evacuate(
 
 /// Refuses if a node other than the `exception` is in maintenance. It may be powered off at any time.
 pub(super) fn require_in_service(members: &[ClusterPeer], exception: Option<&str>) -> Result<()> {
-    for peer in members {
-        let name = &peer.name;
-        if peer.in_maintenance && exception != Some(name.as_str()) {
+    for ClusterPeer {
+        name,
+        in_maintenance,
+        ..
+    } in members
+    {
+        if *in_maintenance && exception != Some(name.as_str()) {
             return Err(refused(format!(
                 "{name} is in maintenance: end that with `cias maintenance off {name}`"
             )));

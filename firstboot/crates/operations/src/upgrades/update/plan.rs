@@ -10,7 +10,7 @@ use cias_platform::apt::PackageChange;
 use cias_state::update::UpdateRecord;
 
 use super::participant::require_in_service;
-use super::rollout::{FOR_UPDATE, UpdatedCluster};
+use super::rollout::UpdatedCluster;
 use crate::common::local_node::LocalNode;
 use crate::common::report::OperationReport;
 use crate::common::request::{self, EvacuationOptions, StopConsent, UpdateStep};
@@ -79,13 +79,15 @@ pub(super) fn make(
     let mut plan = OperationReport::default();
     for SurveyedNode { peer, mut work, .. } in nodes {
         let name = &peer.name;
-        let mut options = EvacuationOptions {
+        let options = EvacuationOptions {
+            consent: if stops_guests {
+                StopConsent::AnyGuest
+            } else {
+                StopConsent::OfUpdate
+            },
             ignores_qemu: !record.remaining.is_empty(),
-            ..FOR_UPDATE
+            stays_up: false,
         };
-        if stops_guests {
-            options.consent = StopConsent::AnyGuest;
-        }
         if stops_guests && (peer.in_maintenance || !work.is_empty()) {
             record
                 .stoppable_guests
