@@ -87,6 +87,11 @@ pub fn all(root: &Sysroot) -> Result<Vec<ClusterPeer>> {
     Ok(peers.unwrap_or_default())
 }
 
+/// The addresses of [`all`] members.
+pub fn addresses(root: &Sysroot) -> Result<Vec<Ipv4Addr>> {
+    Ok(all(root)?.iter().map(|peer| peer.address).collect())
+}
+
 /// Like [`all`], for work that must go on with an unreadable list, and is safe without it.
 pub fn all_or_warn(root: &Sysroot) -> Vec<ClusterPeer> {
     all(root).unwrap_or_else(|error| {

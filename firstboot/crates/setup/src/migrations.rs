@@ -10,7 +10,6 @@ use cias_host::system::{Sysroot, System};
 use cias_notify::event::{Event, EventKind};
 use cias_site::former_defaults::{self, CLOSED_KEY, ChangedDefault, is_former_release};
 use cias_site::installed::{self, SITE_FILE};
-use cias_state::journal;
 use cias_state::role::MasterRole;
 use cias_state::step::StepFinding;
 
@@ -61,8 +60,7 @@ pub(crate) fn take_new_defaults(system: &System) -> Result<bool> {
     let text = former_defaults::write_out(&text, &changes)?;
     site_file::replace(root, &text)?;
 
-    let role = journal::read(root)?.and_then(|state| state.role);
-    if MasterRole::of(root, role).is_master() {
+    if MasterRole::read(root)?.is_master() {
         let mut remedy = "to keep an old value, set its key with `cias site apply`".to_owned();
         if former_defaults::are_kept(&text) {
             remedy += ". The storage is still open: `cias upgrade --finish` closes it";

@@ -54,7 +54,7 @@ pub fn write_bonding(root: &Sysroot, name: &str, value: &str) -> Result<()> {
 
 /// `None` if the bond has the `wanted` MTU, or does not exist yet.
 pub fn describe_mtu_mismatch(root: &Sysroot, wanted: u16) -> Option<String> {
-    let found = root.read_trimmed(&format!("/sys/class/net/{BOND}/mtu"))?;
+    let found = attribute(root, BOND, "mtu")?;
     if found == wanted.to_string() {
         return None;
     }

@@ -18,7 +18,7 @@ pub fn require_safe(root: &Sysroot, node: &NodeIdentity, old: &Site, new: &Site)
     // A node may have an address that the site file no longer hands out.
     for subnet in new.networks.iter().filter_map(|network| network.subnet) {
         let mut nodes = new.possible_node_addresses();
-        nodes.extend(peers::all(root)?.iter().map(|peer| peer.address));
+        nodes.extend(peers::addresses(root)?);
         if let Some(clash) = address_clash(subnet, &nodes) {
             return Err(refused(&format!(
                 "in {subnet}, {clash}: choose a larger subnet"

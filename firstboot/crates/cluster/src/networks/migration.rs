@@ -27,7 +27,7 @@ pub fn update(system: &System, site: &Site) -> Result<()> {
     let Some(subnet) = wanted else {
         return Ok(());
     };
-    let nodes: Vec<_> = peers::all(root)?.iter().map(|peer| peer.address).collect();
+    let nodes = peers::addresses(root)?;
     let network = site.networks.iter().find(|it| it.subnet == wanted);
     let mtu = network.map_or(DEFAULT_MTU, |it| it.mtu.min(DEFAULT_MTU));
     let answering = answering_nodes(system.runner, subnet, &nodes, mtu)?;

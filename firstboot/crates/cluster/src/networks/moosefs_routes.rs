@@ -37,9 +37,7 @@ pub fn are_in_use(root: &Sysroot, site: &Site) -> bool {
 /// Brings the routes for the chunkservers' `port` up to date.
 pub fn update(system: &System, site: &Site, lan_address: Ipv4Addr, port: u16) -> Result<()> {
     let runner = system.runner;
-    if !system.root.exists(ROUTED_MARKER) {
-        files::write(&system.root.path(ROUTED_MARKER), "", 0o644)?;
-    }
+    files::set_marker(&system.root.path(ROUTED_MARKER), true)?;
     let wanted = wanted_routes(system, site, lan_address)?;
     let found = current_routes(runner)?;
 
@@ -88,10 +86,7 @@ fn wanted_routes(
     };
     accept_lan_senders(&system.root, own)?;
 
-    let mut others: Vec<_> = peers::all(&system.root)?
-        .iter()
-        .map(|peer| peer.address)
-        .collect();
+    let mut others = peers::addresses(&system.root)?;
     others.retain(|other| *other != lan_address);
     let answering = answering_nodes(system.runner, subnet, &others, mtu)?;
     Ok(answering

@@ -24,9 +24,9 @@ use cias_platform::cluster::liveness;
 use cias_platform::cluster::members::Members;
 use cias_site::installed::SITE_FILE;
 use cias_site::{NodeIdentity, Site};
+use cias_state::pause;
 use cias_state::role::{MasterRole, is_voting};
 use cias_state::shared_storage::SharedStorage;
-use cias_state::{journal, pause};
 use cias_storage::moosefs::chunks::MetadataClient;
 use nix::fcntl::Flock;
 use nix::unistd::Pid;
@@ -129,8 +129,7 @@ impl LocalNode<'_> {
     }
 
     pub(crate) fn is_master(&self) -> Result<bool> {
-        let role = journal::read(self.root)?.and_then(|state| state.role);
-        Ok(MasterRole::of(self.root, role).is_master())
+        Ok(MasterRole::read(self.root)?.is_master())
     }
 
     pub(crate) fn gateway_vm(&self) -> Result<Option<u32>> {

@@ -18,6 +18,7 @@ use cias_notify::{event, mail};
 use cias_platform::cluster::members::Members;
 use cias_platform::cluster::{self, conf, conf_recovery, durability, node_files, pvecm, votes};
 use cias_platform::guests::GuestKind;
+use cias_platform::json_file::{JsonFile, Strict};
 use cias_platform::pmxcfs;
 use cias_platform::pmxcfs::cias::{PENDING_REMOVALS, REMOVED_NODES_DIR};
 use cias_state::catalog;
@@ -44,6 +45,10 @@ pub(crate) struct RemovalRecord {
     keys: Option<NodeSshKeys>,
     #[serde(rename = "is_told")]
     is_notified: bool,
+}
+
+fn record_file(name: &str) -> JsonFile<RemovalRecord, Strict> {
+    JsonFile::shared_at(format!("{PENDING_REMOVALS}/{name}"))
 }
 
 /// Waits until no other node is being removed, and takes the removal lock.
@@ -158,10 +163,10 @@ pub(crate) fn finish_interrupted_removals(local_node: &LocalNode) -> Result<Oper
         if name.contains(".tmp.") {
             continue;
         }
-        let file = format!("{PENDING_REMOVALS}/{name}");
+        let file = record_file(&name);
         let Some(RemovalRecord {
             notice, has_left, ..
-        }) = root.try_read_json(&file)?
+        }) = file.read(root)?
         else {
             continue;
         };
@@ -169,7 +174,7 @@ pub(crate) fn finish_interrupted_removals(local_node: &LocalNode) -> Result<Oper
         if has_left || entry.state == LedgerState::Retired {
             done.append(forget_node(local_node, &entry, notice, has_left)?);
         } else {
-            files::remove(&root.path(&file))?;
+            file.remove(root)?;
         }
     }
     Ok(done)
@@ -185,7 +190,7 @@ pub(super) fn forget_node(
     let root = local_node.root;
     let name = &entry.identity.name;
     let address = entry.identity.address;
-    let record_file = format!("{PENDING_REMOVALS}/{name}");
+    let record_file = record_file(name);
     let node_directory = pmxcfs::node_dir(name);
 
     local_node.wait_for_quorum()?;
@@ -194,7 +199,7 @@ pub(super) fn forget_node(
         host: Vec::new(),
     });
     let is_retired = entry.state == LedgerState::Retired;
-    let mut record = match root.try_read_json(&record_file)? {
+    let mut record = match record_file.read(root)? {
         Some(record) => record,
         None => RemovalRecord {
             notice,
@@ -206,7 +211,7 @@ pub(super) fn forget_node(
     // A server gets its identity back under the ledger's lock, and only while there is no record.
     ledger_store::update(root, |ledger| {
         require_not_rejoining(ledger, entry)?;
-        pmxcfs::write_shared(&root.path(&record_file), serde_json::to_vec(&record)?)
+        record_file.write(root, &record)
     })?;
     let copy = node_files::save(root, name, is_retired)?;
 
@@ -241,7 +246,7 @@ pub(super) fn forget_node(
         }
         notify_of_removal(local_node, &record, &mut done);
         record.is_notified = true;
-        pmxcfs::write_shared(&root.path(&record_file), serde_json::to_vec(&record)?)?;
+        record_file.write(root, &record)?;
     }
 
     files::remove_dir_all(&root.path(&node_directory))?;
@@ -254,7 +259,7 @@ pub(super) fn forget_node(
         remove_keys(local_node, keys::CLUSTER_AUTHORIZED_KEYS, node_keys)?;
     }
 
-    files::remove(&root.path(&record_file))?;
+    record_file.remove(root)?;
     durability::sync_pmxcfs(root)?;
     local_node.refresh_peers()?;
     Ok(done)

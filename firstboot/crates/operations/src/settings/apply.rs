@@ -186,7 +186,7 @@ fn require_no_outside_mount(root: &Sysroot, site: &Site) -> Result<()> {
         return Ok(());
     };
 
-    let mut nodes: Vec<Ipv4Addr> = peers::all(root)?.iter().map(|peer| peer.address).collect();
+    let mut nodes = peers::addresses(root)?;
     nodes.extend([site.network.vip, Ipv4Addr::LOCALHOST]);
     let is_client = |address| site.moosefs.clients.iter().any(|it| it.contains(address));
     let outsiders: BTreeSet<String> = sessions

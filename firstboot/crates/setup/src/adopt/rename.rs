@@ -5,7 +5,7 @@
 //! The steps are in the journal before the first one begins, and `cias run` resumes them, so the
 //! next boot continues after a power cut.
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use cias_cluster::root_keys::ROOT_AUTHORIZED_KEYS;
 use cias_host::outcome::ErrorClass;
 use cias_host::system::{Sysroot, System};
@@ -103,8 +103,7 @@ impl Step for SaveSettingsStep {
             }
         }
 
-        let text = serde_json::to_string_pretty(&carried_over).context("writing JSON")? + "\n";
-        files::write(&system.root.path(CARRY_OVER_FILE), text, 0o600)?;
+        files::write_json(&system.root.path(CARRY_OVER_FILE), &carried_over, 0o600)?;
         Ok(Vec::new())
     }
 }
