@@ -14,7 +14,7 @@ use flate2::read::MultiGzDecoder;
 use crate::formats::iso9660::{BLOCK_BYTES, IsoImage};
 use crate::formats::vma;
 use crate::image::plan::FileRange;
-use crate::io::progress::Progress;
+use crate::io::progress::ProgressPhase;
 use crate::io::{copy, quote};
 
 /// The gateway VM's configuration in Proxmox VE.
@@ -139,7 +139,7 @@ impl GatewayArchive {
     /// Returns the SHA-256. An archive that is truncated is refused, unless LZO hides that.
     pub(crate) fn hash_and_test(&self, interrupt: &Interrupt) -> Result<String> {
         let (extension, _) = self.identify()?;
-        let mut phase = Progress::new().start_phase("gateway", self.location.bytes);
+        let mut phase = ProgressPhase::start("gateway", self.location.bytes);
         let (sha256, _) = copy::hash_reader(&mut self.location.reader()?, interrupt, &mut phase)?;
         match extension {
             ".vma" => self.require_whole(self.location.reader()?, interrupt)?,

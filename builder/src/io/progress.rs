@@ -39,20 +39,6 @@ pub(crate) fn shows_bars() -> bool {
     std::io::stderr().is_terminal() && logging::is_shown(Level::Info)
 }
 
-/// Another way to call [`ProgressPhase::start`].
-pub(crate) struct Progress;
-
-impl Progress {
-    pub(crate) fn new() -> Self {
-        Self
-    }
-
-    #[expect(clippy::unused_self, reason = "the type has no state")]
-    pub(crate) fn start_phase(self, name: &'static str, bytes: u64) -> ProgressPhase {
-        ProgressPhase::start(name, bytes)
-    }
-}
-
 #[derive(Debug)]
 pub struct ProgressPhase {
     name: &'static str,
