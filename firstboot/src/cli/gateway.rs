@@ -278,8 +278,10 @@ fn print_hosts(root: &Sysroot, reading: &ReadArgs, lan_names: bool) -> Result<()
 fn print_versions(root: &Sysroot, output: OutputArgs) -> Result<()> {
     let mut entries = Vec::new();
     let mut lines = Vec::new();
-    for version in store::versions(root)? {
-        let (number, time, note) = (version.number, version.time, version.note);
+    for store::ConfigVersion {
+        number, time, note, ..
+    } in store::versions(root)?
+    {
         entries.push(json!({"version": number, "time": time, "note": note}));
         lines.push(format!("{number:>4}  {time}  {note}\n"));
     }

@@ -261,7 +261,7 @@ fn every_good_site_is_read_as_it_is_meant() {
 #[test]
 fn a_change_of_each_declared_key_is_noticed() {
     let least = least_site();
-    let mut unnoticed: BTreeSet<&str> = SITE_KEYS.iter().map(SiteKey::change_name).collect();
+    let mut unnoticed: BTreeSet<&str> = SITE_KEYS.iter().map(|key| key.change_name).collect();
     // No node has a secrets file, and the licence is accepted in every valid site.
     unnoticed.remove("site.secrets_file");
     unnoticed.remove("install.accept_eula");

@@ -82,8 +82,11 @@ pub fn change_warnings(active: &RouterConfig, new: &RouterConfig) -> Vec<String>
 }
 
 pub fn findings_error(file: &str, findings: &[Finding]) -> anyhow::Error {
-    let shown = findings.iter().take(MAX_SHOWN_FINDINGS);
-    let mut lines: Vec<String> = shown.map(ToString::to_string).collect();
+    let mut lines: Vec<String> = findings
+        .iter()
+        .take(MAX_SHOWN_FINDINGS)
+        .map(ToString::to_string)
+        .collect();
     if findings.len() > MAX_SHOWN_FINDINGS {
         lines.push(format!("and {} more", findings.len() - MAX_SHOWN_FINDINGS));
     }

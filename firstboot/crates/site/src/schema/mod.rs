@@ -44,7 +44,7 @@ pub struct SiteKey {
     pub caveat: Option<&'static str>,
     /// The name under which nodes report a change of this key to each other: the section and the
     /// field of a serialised site.
-    change_name: &'static str,
+    pub change_name: &'static str,
 }
 
 /// When a changed key takes effect on a running cluster.

@@ -91,8 +91,15 @@ fn plan_storages(
         vzdump_conf: &vzdump_conf,
         jobs: &defined_jobs(root)?,
     };
-    let applied = &record.applied;
-    config::plan_limits(api, site, target, &found, &others, applied, &mut plan);
+    config::plan_limits(
+        api,
+        site,
+        target,
+        &found,
+        &others,
+        &record.applied,
+        &mut plan,
+    );
     Ok((record, plan))
 }
 

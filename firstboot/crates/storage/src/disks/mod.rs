@@ -289,8 +289,11 @@ impl DataDisks {
                 || begun_earlier.iter().any(|earlier| earlier.matches(disk));
             outcome.failures.contains_key(&disk.path) && was_touched
         };
-        let mut unfinished = plan.to_vec();
-        unfinished.retain(|planned| is_unfinished(&planned.disk));
+        let unfinished: Vec<&PlannedDisk> = plan
+            .iter()
+            .copied()
+            .filter(|planned| is_unfinished(&planned.disk))
+            .collect();
         write_unfinished_formats(system, &unfinished, &of_other_disks)?;
         self.record_outcome(outcome)
     }
@@ -486,8 +489,10 @@ impl Step for DataDisks {
 
         let lock = Self::lock_disks(system)?;
         let plan = self.inspect(system, &lock)?;
-        let mut to_format: Vec<&PlannedDisk> = plan.iter().collect();
-        to_format.retain(|planned| planned.verdict == DiskVerdict::Format);
+        let to_format: Vec<&PlannedDisk> = plan
+            .iter()
+            .filter(|planned| planned.verdict == DiskVerdict::Format)
+            .collect();
         if !to_format.is_empty() {
             self.format_disks(system, &to_format)?;
         }

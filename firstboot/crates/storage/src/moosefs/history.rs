@@ -120,8 +120,10 @@ impl HistoryLabel {
             history: self.term,
             version,
         };
-        let mut ancestors = [&[branch_point], &self.ancestors[..]].concat();
-        ancestors.truncate(MAX_ANCESTORS);
+        let ancestors = std::iter::once(branch_point)
+            .chain(self.ancestors.iter().copied())
+            .take(MAX_ANCESTORS)
+            .collect();
         Self {
             term,
             ancestors,

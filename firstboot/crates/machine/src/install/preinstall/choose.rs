@@ -291,8 +291,11 @@ impl DiskChoice {
 /// has one, a disk with data is taken only with the user's consent, and none at all while another
 /// disk is in doubt, since that may be the one that was meant.
 pub fn choose_system_disk(inventory: &DiskInventory, filter: &DiskFilter) -> DiskChoice {
-    let mut candidates: Vec<&Disk> = inventory.disks.iter().collect();
-    candidates.retain(|disk| inventory.refusal(disk, filter).is_none());
+    let mut candidates: Vec<&Disk> = inventory
+        .disks
+        .iter()
+        .filter(|disk| inventory.refusal(disk, filter).is_none())
+        .collect();
 
     // The disks come in the order of their names, and the sort is stable: the pick never varies.
     // Of equal disks, one with a system is erased before one with only data.
