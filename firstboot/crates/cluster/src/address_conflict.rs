@@ -357,10 +357,7 @@ impl Step for AddressConflictStep {
             return Ok(StepFinding::done());
         };
         if Self::was_done(system)? {
-            return Ok(StepFinding {
-                todo: Vec::new(),
-                warnings: vec![conflict],
-            });
+            return Ok(StepFinding::warnings([conflict]));
         }
         Ok(StepFinding::todo(format!(
             "take the address off {BRIDGE} and wait, because {conflict}"

@@ -269,12 +269,9 @@ impl Step for MailRelayStep {
     fn check(&self, system: &System) -> Result<StepFinding> {
         let root = &system.root;
         if !root.exists(POSTFIX_PROGRAM) || !root.exists(MAIN_CF) {
-            return Ok(StepFinding {
-                todo: Vec::new(),
-                warnings: vec![format!(
-                    "notify.relay: found no {POSTFIX_PROGRAM} with its {MAIN_CF}, so that this node sends no mail through the relay: install the package postfix, and `cias run` sets it up"
-                )],
-            });
+            return Ok(StepFinding::warnings([format!(
+                "notify.relay: found no {POSTFIX_PROGRAM} with its {MAIN_CF}, so that this node sends no mail through the relay: install the package postfix, and `cias run` sets it up"
+            )]));
         }
 
         let text = root.read_text(MAIN_CF)?;

@@ -156,10 +156,7 @@ fn describe(update: &SiteUpdate) -> String {
 }
 
 fn warning(message: String) -> StepFinding {
-    StepFinding {
-        todo: Vec::new(),
-        warnings: vec![message],
-    }
+    StepFinding::warnings([message])
 }
 
 /// The data disks of a node that is behind, which come after [`TakeSiteFile`]. If that has failed,

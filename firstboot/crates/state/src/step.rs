@@ -34,6 +34,14 @@ impl StepFinding {
             warnings: Vec::new(),
         }
     }
+
+    /// Nothing to do, but something to say.
+    pub fn warnings(warnings: impl IntoIterator<Item = String>) -> Self {
+        Self {
+            todo: Vec::new(),
+            warnings: Vec::from_iter(warnings),
+        }
+    }
 }
 
 /// One step of a stage. A step carries its part of the plan, and makes no decisions while applying

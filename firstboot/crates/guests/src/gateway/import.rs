@@ -47,10 +47,7 @@ fn vm_exists(root: &Sysroot) -> Result<bool> {
 }
 
 fn warning(message: String) -> StepFinding {
-    StepFinding {
-        todo: Vec::new(),
-        warnings: vec![message],
-    }
+    StepFinding::warnings([message])
 }
 
 impl Step for ImportGateway {

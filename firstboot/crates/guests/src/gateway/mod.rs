@@ -88,10 +88,7 @@ impl<S: Step> Step for BestEffort<S> {
         if warnings.is_empty() {
             self.step.check(system)
         } else {
-            Ok(StepFinding {
-                todo: Vec::new(),
-                warnings,
-            })
+            Ok(StepFinding::warnings(warnings))
         }
     }
 

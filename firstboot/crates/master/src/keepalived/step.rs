@@ -321,14 +321,11 @@ impl ConfigureKeepalived {
             if mismatch::excludes_failover(&system.root) {
                 return Ok(StepFinding::done());
             }
-            return Ok(StepFinding {
-                todo: Vec::new(),
-                warnings: vec![format!(
-                    "keepalived: found no {KEEPALIVED_PROGRAM}, so that this node never has the \
+            return Ok(StepFinding::warnings([format!(
+                "keepalived: found no {KEEPALIVED_PROGRAM}, so that this node never has the \
                      Master's address {vip}: install the package keepalived, and `cias run` sets \
                      it up"
-                )],
-            });
+            )]));
         }
 
         let wanted = self.wanted_config(system)?;

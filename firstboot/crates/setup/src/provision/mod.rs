@@ -164,10 +164,7 @@ impl Step for HardwareCheckStep {
             .map(|shortfall| format!("below the hardware minimum of a Master: {shortfall}"))
             .chain(unknown_release)
             .collect();
-        Ok(StepFinding {
-            todo: Vec::new(),
-            warnings,
-        })
+        Ok(StepFinding::warnings(warnings))
     }
 
     fn apply(&self, _system: &System) -> Result<Vec<String>> {
@@ -187,10 +184,10 @@ impl Step for MtuCheckStep {
     }
 
     fn check(&self, system: &System) -> Result<StepFinding> {
-        Ok(StepFinding {
-            todo: Vec::new(),
-            warnings: Vec::from_iter(describe_mtu_mismatch(&system.root, self.wanted)),
-        })
+        Ok(StepFinding::warnings(describe_mtu_mismatch(
+            &system.root,
+            self.wanted,
+        )))
     }
 
     fn apply(&self, _system: &System) -> Result<Vec<String>> {

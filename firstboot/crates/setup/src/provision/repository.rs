@@ -38,10 +38,7 @@ impl Step for RepositoryStep {
                 "proxmox.repository is not applied, because {file} names a repository of Proxmox \
                  in a form that CIAS does not edit: remove that entry, and run `cias run`"
             );
-            return Ok(StepFinding {
-                todo: Vec::new(),
-                warnings: vec![warning],
-            });
+            return Ok(StepFinding::warnings([warning]));
         }
         Ok(StepFinding::todo(format!(
             "have apt use Proxmox's {channel} repository"

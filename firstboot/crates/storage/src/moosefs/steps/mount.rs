@@ -145,10 +145,7 @@ pub(super) fn check(node: &StepContext, _: &Dialect, system: &System) -> Result<
         }
         MountState::MooseFs => {
             let warnings = Vec::from_iter(old_mount::warning(&system.root));
-            return Ok(StepFinding {
-                todo: Vec::new(),
-                warnings,
-            });
+            return Ok(StepFinding::warnings(warnings));
         }
         MountState::Other(kind) => return Err(foreign_mount_error(&kind)),
         MountState::Nothing => {}
