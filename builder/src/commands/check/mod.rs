@@ -15,7 +15,7 @@ pub(super) use plan::SitePlan;
 use serde_json::json;
 pub(super) use warnings::{NO_GATEWAY_PASSWORD, about_ceph};
 
-use crate::io::output;
+use crate::io::{output, quote};
 use crate::payload::shipped::{OmittedProgram, PackageSelection};
 use crate::payload::{ceph, local_debs};
 use crate::source::family::Family;
@@ -94,7 +94,7 @@ fn target_without_iso(
     args: &CheckArgs,
 ) -> Result<(SiteTarget, PackageSelection)> {
     let Some(version) = loaded.site.proxmox.version else {
-        let shown = cias_site::escape_invisible(&args.site.display().to_string());
+        let shown = quote::shown(&args.site);
         return Err(ErrorClass::BadInput.error(format!(
             "Proxmox VE 3.2 and 9 accept different keys, and have different plans: give --iso, or set proxmox.version in {shown}"
         )));
@@ -116,7 +116,7 @@ fn fail_with_findings(findings: &[Finding], args: &CheckArgs) -> Result<()> {
     }
 
     output::print_json(&json!({"findings": findings}))?;
-    let shown = cias_site::escape_invisible(&args.site.display().to_string());
+    let shown = quote::shown(&args.site);
     let number = findings.len();
     Err(ErrorClass::BadInput.error(format!(
         "{shown}: {number} finding(s), fix them and run this again"

@@ -37,7 +37,7 @@ pub fn unix_now() -> u64 {
 }
 
 /// Seconds since 1970, or 0 for an earlier time.
-pub(crate) fn to_unix(time: SystemTime) -> u64 {
+pub fn to_unix(time: SystemTime) -> u64 {
     time.duration_since(UNIX_EPOCH)
         .map_or(0, |elapsed| elapsed.as_secs())
 }

@@ -82,6 +82,11 @@ impl ErrorClass {
     }
 }
 
+/// The error of a command that does not go on, for safety.
+pub fn refused(why: impl fmt::Display) -> anyhow::Error {
+    ErrorClass::Refused.error(format!("refused: {why}"))
+}
+
 /// Combines the errors of independent attempts into one of [`ErrorClass::Failed`].
 pub fn join_errors(results: impl IntoIterator<Item = anyhow::Result<()>>) -> anyhow::Result<()> {
     let failed: Vec<String> = results

@@ -5,7 +5,7 @@ use anyhow::{Context, Result};
 use cias_cluster::database;
 use cias_cluster::last_cluster::MEMBER_OF_FILE;
 use cias_host::logging;
-use cias_host::outcome::ErrorClass;
+use cias_host::outcome::refused;
 use cias_host::runner::Command;
 use cias_host::system::Sysroot;
 use cias_platform::cluster::members;
@@ -27,7 +27,7 @@ pub fn run(root: &Sysroot) -> Result<String> {
         // No join can run while this lock is held, and none begins once the server is marked.
         let journal_lock = database::lock_journal(system)?;
         if let Some(obstacle) = find_obstacle(root)? {
-            return Err(ErrorClass::Refused.error(format!("refused: this server {obstacle}")));
+            return Err(refused(format!("this server {obstacle}")));
         }
         rejoin::mark_for_merge(root)?;
         drop(journal_lock);

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use anyhow::Result;
-use cias_host::outcome::ErrorClass;
+use cias_host::outcome::refused;
 use cias_host::system::System;
 use cias_machine::facts::ServerFacts;
 use cias_site::changes::{self, KeyChange};
@@ -123,10 +123,6 @@ fn require_same_name(name: &str, hardware: &HardwareId, current: &Site, new: &Si
         }
     }
     Ok(())
-}
-
-fn refused(why: impl std::fmt::Display) -> anyhow::Error {
-    ErrorClass::Refused.error(format!("refused: {why}"))
 }
 
 #[cfg(test)]

@@ -77,10 +77,7 @@ pub(super) fn apply(fix: &Fix, system: &System, site: &Site) -> Result<()> {
             files::encode_lossless(&root.read_text(shared_conf)?),
             0o640,
         ),
-        Fix::ClusterConf => pmxcfs::write_shared(
-            &root.path(shared_conf),
-            files::encode_lossless(&root.read_text(local_conf)?),
-        ),
+        Fix::ClusterConf => pmxcfs::write_text(root, shared_conf, &root.read_text(local_conf)?),
         Fix::Credentials => {
             let certificate = pmxcfs::node_tls_certificate(&journal::read_identity(root)?.name);
             if configuration::is_of_another_cluster(system, &certificate) {
@@ -99,7 +96,7 @@ pub(super) fn apply(fix: &Fix, system: &System, site: &Site) -> Result<()> {
         }
         Fix::Cron => {
             let text = configuration::comment_out_invalid_lines(&root.read_text(BACKUP_SCHEDULE)?);
-            pmxcfs::write_shared(&root.path(BACKUP_SCHEDULE), files::encode_lossless(&text))
+            pmxcfs::write_text(root, BACKUP_SCHEDULE, &text)
         }
         Fix::Unlock(id) => {
             let (_, kind) =

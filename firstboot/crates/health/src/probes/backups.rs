@@ -8,7 +8,7 @@
 //! A warning that has been sent keeps its id when the guest moves, and its sender reports its end.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 use cias_host::clock;
@@ -287,7 +287,7 @@ fn inherited_account(root: &Sysroot, id: u32) -> Result<GuestAccount> {
 pub(super) fn local_time(system: &System) -> Result<u64> {
     let date = Command::new("date").arg("+%Y-%m-%dT%H:%M:%SZ");
     let now = humantime::parse_rfc3339(system.runner.run(&date)?.stdout.trim());
-    Ok(seconds_of(now.context("reading the local time")?))
+    Ok(clock::to_unix(now.context("reading the local time")?))
 }
 
 /// Looks for backups during one run of the probe.
@@ -400,7 +400,7 @@ impl<'a> BackupSearch<'a> {
             return Ok(None);
         }
 
-        let skipped_at = skipped::last_skipped_at(&self.system.root, id).map(seconds_of);
+        let skipped_at = skipped::last_skipped_at(&self.system.root, id).map(clock::to_unix);
         if storage == LOCAL_BACKUP_STORAGE && skipped_at.is_some_and(|time| time >= due) {
             self.skipped_guests.push(id.to_string());
             return Ok(None);
@@ -461,7 +461,7 @@ impl<'a> BackupSearch<'a> {
         if let Some(dumps) = directory {
             times.extend(self.logged_backup(id, &format!("'{dumps}/")));
             for archive in archive_names::finished_archives(self.list(&dumps)?, kind, id) {
-                times.extend(archive_names::time_as_utc(archive).map(seconds_of));
+                times.extend(archive_names::time_as_utc(archive).map(clock::to_unix));
             }
         }
         times.retain(|time| *time <= self.now + MAX_SECONDS_AHEAD);
@@ -480,7 +480,7 @@ impl<'a> BackupSearch<'a> {
             .unwrap_or_default()
             .iter()
             .filter(|it| it.kind == kind && it.guest == id)
-            .filter_map(|it| (seconds_of(it.time) + self.now).checked_sub(self.utc_now))
+            .filter_map(|it| (clock::to_unix(it.time) + self.now).checked_sub(self.utc_now))
             .collect()
     }
 
@@ -519,12 +519,6 @@ impl<'a> BackupSearch<'a> {
 
 fn storage_of(job: &JobOptions) -> &str {
     job.get("storage").map_or(DEFAULT_STORAGE, String::as_str)
-}
-
-pub(crate) fn seconds_of(time: SystemTime) -> u64 {
-    time.duration_since(UNIX_EPOCH)
-        .unwrap_or_default()
-        .as_secs()
 }
 
 #[cfg(test)]
@@ -613,8 +607,9 @@ mod tests {
     #[test]
     fn a_backup_that_another_node_has_sent_to_the_backup_server_counts() {
         let tree = Tree::from_text("/etc/pve/storage.cfg = pbs: pbs\n");
-        let hour_ago =
-            humantime::format_rfc3339_seconds(SystemTime::now() - Duration::from_hours(1));
+        let hour_ago = humantime::format_rfc3339_seconds(
+            std::time::SystemTime::now() - Duration::from_hours(1),
+        );
         let runner = Pve9Fake::default()
             .prints("date", "2026-01-16T03:00:00Z\n")
             .prints(

@@ -167,7 +167,7 @@ pub(crate) fn set_writethrough(system: &System, id: u32) -> Result<()> {
     if repaired.drives.is_empty() {
         return Ok(());
     }
-    pmxcfs::write_shared(&root.path(&file), files::encode_lossless(&repaired.text))
+    pmxcfs::write_text(root, &file, &repaired.text)
 }
 
 #[cfg(test)]

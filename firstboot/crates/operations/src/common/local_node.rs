@@ -12,6 +12,7 @@ use cias_election::master::state::ElectorPhase;
 use cias_guests::gateway;
 use cias_guests::moves::executor::MoveExecutor;
 use cias_host::outcome::ErrorClass;
+pub(crate) use cias_host::outcome::refused;
 use cias_host::prompt::wrong_confirmation;
 use cias_host::runner::Command;
 use cias_host::system::{Sysroot, System};
@@ -50,11 +51,6 @@ pub enum Confirmation {
     Ask,
     /// Show the plan, and begin.
     AssumeYes,
-}
-
-/// The error of a command that refuses to begin.
-pub(crate) fn refused(why: impl std::fmt::Display) -> anyhow::Error {
-    ErrorClass::Refused.error(format!("refused: {why}"))
 }
 
 /// Shows the plan and, if asked to, has the user type `word`. Returns false in a dry run, whose

@@ -141,7 +141,7 @@ impl JobPlan {
                 .with_context(|| action.describe())?;
         }
         if let Some(text) = &self.crontab {
-            pmxcfs::write_shared(&root.path(BACKUP_SCHEDULE), files::encode_lossless(text))?;
+            pmxcfs::write_text(root, BACKUP_SCHEDULE, text)?;
         }
 
         self.record.update(root, &self.wanted)?;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use cias_cluster::peers;
-use cias_host::outcome::ErrorClass;
+use cias_host::outcome::{ErrorClass, refused};
 use cias_host::system::System;
 use cias_host::wait::Wait;
 use cias_platform::ceph::{
@@ -27,10 +27,6 @@ const PEERING_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// A drain that shows no progress for this long gets a warning.
 const DRAIN_STALL_TIME: Duration = Duration::from_mins(15);
-
-fn refused(why: impl std::fmt::Display) -> anyhow::Error {
-    ErrorClass::Refused.error(format!("refused: {why}"))
-}
 
 pub(crate) struct OsdRemoval {
     /// As they were when the plan was made.

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use cias_guests::restore::archive;
 use cias_host::system::{Sysroot, System};
-use cias_host::{logging, mounts};
+use cias_host::{clock, logging, mounts};
 use cias_platform::backup_server::PBS_TYPE;
 use cias_platform::guests::local::is_moosefs_storage;
 use cias_platform::guests::volume::VolumeLocation;
@@ -26,7 +26,7 @@ use cias_storage::moosefs::full;
 
 use super::{ViewerWatch, is_serving_master};
 use crate::cache::{self, IDLE_MAX_AGE};
-use crate::probes::backups::{local_backups, seconds_of};
+use crate::probes::backups::local_backups;
 
 const VIEWED_BACKUPS_INTERVAL: Duration = Duration::from_mins(1);
 
@@ -115,7 +115,7 @@ fn add_storage(
         let runner = quiet_runner();
         let system = System::new(root.clone(), &runner);
         for backup in cache::server_backups(&system, name, max_age)?.iter() {
-            note_backup(newest, backup.guest, seconds_of(backup.time));
+            note_backup(newest, backup.guest, clock::to_unix(backup.time));
         }
     }
 
@@ -154,7 +154,7 @@ fn add_backups(root: &Sysroot, storage: &str, newest: &mut BTreeMap<u32, u64>) -
                 "this node is stopping MooseFS"
             );
             if let Some(time) = archive::backup_time(root, &format!("{directory}/{name}")) {
-                note_backup(newest, id, seconds_of(time));
+                note_backup(newest, id, clock::to_unix(time));
             }
         }
     }

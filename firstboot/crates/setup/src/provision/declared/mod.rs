@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 use cias_host::hex;
-use cias_host::outcome::ErrorClass;
+use cias_host::outcome::{ErrorClass, refused};
 use cias_host::runner::Command;
 use cias_host::signed_channel::site_hmac;
 use cias_host::system::{Sysroot, System};
@@ -144,7 +144,7 @@ fn require_no_new_conflict<T: AppliedEntry>(
         if let Err(conflict) = plan_entry::<T>(root, new, &name)?
             && plan_entry::<T>(root, current, &name)?.err().as_ref() != Some(&conflict)
         {
-            return Err(ErrorClass::Refused.error(format!("refused: {conflict}")));
+            return Err(refused(conflict));
         }
     }
     Ok(())
