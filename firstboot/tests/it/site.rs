@@ -11,7 +11,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use cias_host::testing::sweep;
-use cias_site::schema::{SITE_KEYS, SiteKey};
+use cias_site::schema::SITE_KEYS;
 use cias_site::tables::InstallerTables;
 use cias_site::{Finding, LoadedSite, Site, changes};
 use serde_json::{Value, json};

@@ -180,8 +180,12 @@ pub(crate) fn settings(rack: &mut Rack) -> Result<()> {
 }
 
 pub(crate) fn rotate(rack: &mut Rack) -> Result<()> {
-    run_with_kills(rack, 1, "cias rotate --yes --out /run/site-$$.toml")?;
-    let key = rack.servers[1].run("grep '^key =' $(ls -t /run/site-*.toml | head -1)")?;
+    run_with_kills(
+        rack,
+        1,
+        "rm -f /run/site.toml; cias rotate --yes --out /run/site.toml",
+    )?;
+    let key = rack.servers[1].run("grep '^key =' /run/site.toml")?;
     rack.wait_on_each(&format!("grep -xF '{key}' /etc/cias/site.toml"))?;
     rack.wait_until_healthy(3)
 }

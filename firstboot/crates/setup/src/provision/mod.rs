@@ -159,7 +159,7 @@ impl Step for HardwareCheckStep {
         let unknown_release = hardware
             .pve_version
             .and_then(|version| release::describe_unknown(&system.root, &version));
-        let warnings = shortfalls
+        let warnings: Vec<String> = shortfalls
             .into_iter()
             .map(|shortfall| format!("below the hardware minimum of a Master: {shortfall}"))
             .chain(unknown_release)
