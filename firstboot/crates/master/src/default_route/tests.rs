@@ -142,6 +142,7 @@ fn a_promotion_or_a_demotion_that_is_cut_short_is_finished_by_the_agent_or_the_n
                 update(&system, &site).unwrap();
                 let wanted = &wanted[usize::from(is_master)];
                 assert_eq!(routing(is_master), *wanted, "{is_master} {point}");
+                assert_eq!(wan_route::has_rule(&runner).unwrap(), is_master);
                 if !was_cut {
                     break;
                 }
