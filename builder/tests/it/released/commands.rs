@@ -164,14 +164,14 @@ fn each_earlier_name_of_the_program_still_works() {
         ("/usr/sbin/cias status --json", "Status("),
         // Boot scripts, cron, keepalived and the installer of the release call these.
         ("cias-firstboot end-services", "EndServices"),
-        ("cias-firstboot check-master", "CheckMaster("),
+        ("cias-firstboot check-master", "CheckMaster {"),
         ("cias-firstboot export-vms", "ExportVms"),
-        ("cias-firstboot backup-gateway", "BackupGateway("),
+        ("cias-firstboot backup-gateway", "BackupGateway {"),
         ("cias-firstboot install", "Install"),
-        ("cias-firstboot preinstall --dry-run", "Preinstall("),
+        ("cias-firstboot preinstall --dry-run", "Preinstall {"),
         (
             "cias-firstboot postinstall --target /target",
-            "Postinstall(",
+            "Postinstall {",
         ),
     ] {
         let words = cias_firstboot::cli::expand_script_name(typed.split(' ').map(OsString::from));
