@@ -78,10 +78,11 @@ fn record_new_point(name: &str) -> bool {
         .collect();
     let mut line = stable_parts.join("/") + "\n";
     if !is_write && let Ok(mut passed) = PASSED.lock() {
-        // All commands of one program have one name, so they are told apart by their order.
-        passed.push(line.clone());
-        let number = passed.iter().filter(|it| **it == line).count();
-        line = format!("#{number} {line}");
+        // All commands of one program have one name, and a temporary file has another in each run.
+        // So these points are told apart by their kind and their order.
+        passed.push(stable_parts[0].to_owned());
+        let number = passed.iter().filter(|it| *it == stable_parts[0]).count();
+        line = format!("#{number} {}\n", stable_parts[0]);
     }
     let known = std::fs::read_to_string(&list).unwrap_or_default();
     if known.contains(&line) {
