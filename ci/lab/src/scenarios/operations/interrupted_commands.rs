@@ -63,8 +63,10 @@ pub(crate) fn of_three_nodes(rack: &mut Rack) -> Result<()> {
 
     let is_removed = format!("[ ! -e /etc/pve/nodes/{name} ]");
     let watch = "cias watch nodes --later 30";
-    rack.wait_on(1, &format!("{watch} --dry-run | grep '{name} is removed'"))?;
-    cut(rack, 1, watch, &is_removed)?;
+    // The watcher waits while the Master deals with the node, which each attempt asks of it anew.
+    let waits = format!("CIAS_FAILPOINT_EVERY= {watch} --dry-run | grep -E 'not removed|moving'");
+    let line = format!("while {waits}; do sleep 1; done; {watch}");
+    cut(rack, 1, &line, &is_removed)?;
     rack.wait_until_healthy(2)
 }
 
