@@ -87,11 +87,12 @@ pub(super) fn run(rack: &mut Rack) -> Result<()> {
 pub(super) fn with_kills(rack: &mut Rack) -> Result<()> {
     create_files(rack)?;
     damage_copies(rack)?;
-    // A kill may leave a chunkserver stopped until the agent's next check.
+    // A kill may leave a chunkserver stopped until the agent's next check. After several kills in
+    // a row, that comes only after up to ten minutes.
     let command = format!("cias repair {IMAGES}/decayed");
     let line = format!(
-        "sh -c 'for try in $(seq 60); do {command} --dry-run | grep \"may be with the chunkserver\" || break; \
-         sleep 1; done; {command} --yes'"
+        "sh -c 'for try in $(seq 600); do CIAS_FAILPOINT_EVERY= {command} --dry-run 2>&1 \
+         | grep -q \"may be with the chunkserver\" || break; sleep 1; done; {command} --yes'"
     );
     run_with_kills(rack, 1, &line)?;
     assert_content(rack, "decayed", "/root/data")
