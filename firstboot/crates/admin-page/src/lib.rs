@@ -1,4 +1,4 @@
-//! The gateway VM's admin page. docs/reference/gateway.md#the-admin-page is the manual.
+//! The gateway VM's admin page. docs/gateway/reference.md#the-admin-page is the manual.
 //!
 //! The server listens on loopback, behind the gateway's proxy. `server` admits a request and
 //! `login` knows its user. The `pages` show a `snapshot` of the active `router.toml`, and turn a

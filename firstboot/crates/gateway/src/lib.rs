@@ -3,7 +3,7 @@
 //! [`load`] reads the file. [`forwards`], [`names`] and [`render`] derive everything from it
 //! without touching the machine, and [`appliance`] activates the result. Versions are kept in the
 //! [`store`]; the Master [`serve`]s them, and the VM polls it every second.
-//! docs/reference/gateway.md is the manual.
+//! docs/gateway/reference.md is the manual.
 #![cfg_attr(
     test,
     allow(clippy::disallowed_methods, reason = "tests set up their own files")

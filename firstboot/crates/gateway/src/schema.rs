@@ -1,4 +1,4 @@
-//! `router.toml`, schema 1, with all defaults filled in. docs/reference/gateway.md describes each
+//! `router.toml`, schema 1, with all defaults filled in. docs/gateway/reference.md describes each
 //! key.
 
 use std::collections::BTreeMap;

@@ -97,7 +97,7 @@ impl GatewayConfig {
 pub(super) fn read(section: &TableReader, net: &NetworkConfig) -> Option<GatewayConfig> {
     let kind = declare(section, "kind", AtOnce)
         .means(
-            "what runs in the [gateway VM](../how-to/add-the-gateway.md): the image \
+            "what runs in the [gateway VM](../gateway/add-the-gateway.md): the image \
              as `cias-builder gateway-image` makes it, or your own Zentyal 3.0",
         )
         .text_or("none", values::one_of(&["appliance", "zentyal3", "none"]));

@@ -790,7 +790,7 @@ fn code_blocks<'a>(page: &'a str, language: &str) -> Vec<&'a str> {
 #[test]
 fn the_examples_in_the_manual_are_valid() {
     let example = include_str!("../../../../docs/examples/gateway/router.toml");
-    let guide = include_str!("../../../../docs/how-to/publish-a-guest.md");
+    let guide = include_str!("../../../../docs/gateway/publish-a-guest.md");
     let dir = RouterDir::with(example);
     let table = dir.cias("table router.toml").ok();
     for line in code_blocks(guide, "text")[0].lines() {
@@ -798,8 +798,8 @@ fn the_examples_in_the_manual_are_valid() {
     }
 
     for page in [
-        include_str!("../../../../docs/reference/gateway.md"),
-        include_str!("../../../../docs/how-to/get-certificates.md"),
+        include_str!("../../../../docs/gateway/reference.md"),
+        include_str!("../../../../docs/gateway/get-certificates.md"),
     ] {
         let additions = code_blocks(page, "toml").concat();
         assert_ne!(additions, "");

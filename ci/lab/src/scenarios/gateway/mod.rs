@@ -1,4 +1,4 @@
-//! The gateway VM on servers in containers (docs/how-to/add-the-gateway.md). The real image runs in
+//! The gateway VM on servers in containers (docs/gateway/add-the-gateway.md). The real image runs in
 //! QEMU on the Master, and dies with it. The lab has no address in the LAN: it is the upstream
 //! router, and a client on the internet.
 

@@ -1,4 +1,4 @@
-//! The fields of each table's form. Their keys are those of docs/reference/gateway.md.
+//! The fields of each table's form. Their keys are those of docs/gateway/reference.md.
 
 use cias_gateway::load::{
     self, ACCESS_LEVELS, AccessLevel, PROTOCOLS, REDIRECT_CODES, SCHEMES, ServiceDefaults,

@@ -1,4 +1,4 @@
-//! The gateway VM's administrators. docs/reference/gateway.md#the-admin-page is the manual.
+//! The gateway VM's administrators. docs/gateway/reference.md#the-admin-page is the manual.
 //!
 //! They are Unix accounts, so a VM that is restored from a backup or a new image would lose them.
 //! The VM therefore exchanges an [`AccountLedger`] of them with the Master, and for each name the

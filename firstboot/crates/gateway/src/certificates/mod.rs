@@ -1,4 +1,4 @@
-//! The proxy's TLS certificates. docs/how-to/get-certificates.md is the manual.
+//! The proxy's TLS certificates. docs/gateway/get-certificates.md is the manual.
 //!
 //! All of a site's certificates form one `CertificateSet`, which is stored beside the versions of
 //! `router.toml`. Only the Master changes it, at the request of a command or of the gateway VM's

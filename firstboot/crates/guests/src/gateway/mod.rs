@@ -1,5 +1,5 @@
 //! Sets up the gateway VM: the Master imports it as guest 100 and configures it
-//! (docs/how-to/add-the-gateway.md). The software inside it is [`cias_gateway`], and
+//! (docs/gateway/add-the-gateway.md). The software inside it is [`cias_gateway`], and
 //! [`crate::moves`] makes it follow the Master.
 
 mod dhcp;
