@@ -113,7 +113,7 @@ pub(super) fn read(section: &TableReader) -> GuestsConfig {
         takeover_seconds: declare(section, "takeover_seconds", AtOnce)
             .means(
                 "only on Proxmox VE 3.2: seconds until [VMs on shared \
-                 storage](../concepts/failover.md#when-guests-move) start on another node",
+                 storage](../concepts/failover.md#fencing) start on another node",
             )
             .number_or(DEFAULT_TAKEOVER_SECONDS, MIN_TAKEOVER_SECONDS.into()..=3600),
         restore_minutes: restore_time(section),

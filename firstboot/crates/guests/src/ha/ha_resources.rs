@@ -1,5 +1,5 @@
 //! Where ha-manager restarts the guests of a dead node, each node makes its guests resources of it
-//! (docs/concepts/failover.md#ha-resources). What the administrator has set up, changed or removed
+//! (docs/concepts/guests.md#ha-resources). What the administrator has set up, changed or removed
 //! stays as it is.
 
 use std::fs::File;

@@ -1,4 +1,4 @@
-//! What becomes of each guest if its node dies (docs/concepts/failover.md#would-a-guest-survive).
+//! What becomes of each guest if its node dies (docs/concepts/guests.md#would-a-guest-survive).
 //!
 //! [`restarter`] asks whoever would restart the guest, and the planner says whether another node
 //! could run it. No storage is touched and no quorum is needed, so this works during a failure too.
