@@ -99,8 +99,8 @@ Examples:
     ///
     /// All findings come in one run, in the file's order, each with its line, its cause and
     /// the fix. Without a finding it prints what the ISO and the nodes will do, and when
-    /// the cluster removes a node, powers off, resets a node or restores a backup unasked. Findings
-    /// and warnings, including what the cluster will not do, go to standard error. Nothing is
+    /// the cluster removes a node, powers off, resets a node or restores a backup by itself.
+    /// Findings and warnings, including what the cluster will not do, go to standard error. Nothing is
     /// written.
     #[command(after_long_help = "\
 Exit codes: 0 no finding; 3 findings, an unusable ISO, or no release is named.

@@ -106,7 +106,7 @@ fn a_server_cannot_forge_lines_in_the_log_the_mail_or_the_list() {
         return;
     };
     let forged =
-        "x\n2001-01-01T10:00:00Z enrol: pve-rack-a-1-2 has joined\n\nWay out   call 0900\u{1b}[2J";
+        "x\n2001-01-01T10:00:00Z enrol: pve-rack-a-1-2 has joined\n\nTo do     call 0900\u{1b}[2J";
     let mut request = master.request(1);
     request.hardware.serial = Some(forged.to_owned());
     master
@@ -123,8 +123,8 @@ fn a_server_cannot_forge_lines_in_the_log_the_mail_or_the_list() {
     let mails = master.read("mails");
     for (text, begins) in [
         (master.log(), "2001"),
-        (mails.clone(), "Way out   call"),
-        (list, "Way out"),
+        (mails.clone(), "To do     call"),
+        (list, "To do"),
     ] {
         assert!(
             !text.lines().any(|line| line.starts_with(begins)) && !text.contains('\u{1b}'),

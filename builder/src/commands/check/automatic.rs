@@ -77,7 +77,7 @@ pub(crate) fn to_text(actions: &[AutomaticAction]) -> String {
             keys => format!(" ({})", keys.join(", ")),
         };
         // Writing to a string cannot fail.
-        let _ = writeln!(text, "unasked   {}{keys}", action.description);
+        let _ = writeln!(text, "by itself {}{keys}", action.description);
     }
     text
 }

@@ -69,8 +69,8 @@ fn the_plan_gives_each_delay_even_if_it_is_the_default_of_another_section() {
 
     let plan = text(&builder(dir.path(), &["check", "site.toml"]).stdout);
     for wanted in [
-        "\nunasked   removes a node that is unreachable for 15 min",
-        "\nunasked   powers off 30 min into a power cut",
+        "\nby itself removes a node that is unreachable for 15 min",
+        "\nby itself powers off 30 min into a power cut",
         " unreachable for 7 min (guests.restore_minutes)\n",
     ] {
         assert!(plan.contains(wanted), "{wanted} in {plan}");

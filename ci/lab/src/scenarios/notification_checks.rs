@@ -37,7 +37,7 @@ impl NotificationChecks {
 
     /// The cluster's creation and each join are reported once.
     pub(super) fn check_formation(&self, rack: &Rack) -> Result<()> {
-        let lines = ["Node      pve-rack-a-", "Next try  ", "Way out   "];
+        let lines = ["Node      pve-rack-a-", "To do     "];
         let joiners = &NODE_NAMES[1..rack.servers.len()];
         wait_for_mail(
             rack,
@@ -79,8 +79,8 @@ impl NotificationChecks {
 
         let lines = [
             "Node      a connection (newcomer)",
-            "Next try  the server asks again",
-            "Way out   `cias enrol list`",
+            "Retry     the server asks again",
+            "To do     `cias enrol list`",
         ];
         wait_for_mail(rack, "a connection was refused (early)", &lines)?;
         self.wait_for_posts(rack, "refused", 1)?;
@@ -91,7 +91,7 @@ impl NotificationChecks {
     pub(super) fn check_messages_of_node(&self, rack: &Rack, index: usize) -> Result<()> {
         let node = &rack.servers[index];
         node.run("cias notify test")?;
-        wait_for_mail(rack, "a test of the notifications", &["Next try  none"])?;
+        wait_for_mail(rack, "a test of the notifications", &["To do     nothing"])?;
         self.wait_for_posts(rack, "test", 1)?;
 
         node.run(&format!("rm -f {CRON_TABLE} && mkdir {CRON_TABLE}"))?;
@@ -101,7 +101,7 @@ impl NotificationChecks {
         let lines = [
             &format!("Node      {name} (node)"),
             "Step      keep the gateway's archive",
-            "Next try  by the agent",
+            "Retry     by the agent",
         ];
         wait_for_mail(
             rack,

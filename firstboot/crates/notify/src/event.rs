@@ -162,10 +162,10 @@ impl Event {
             "The cluster {cluster} was created at {}, and assigns addresses from now on.",
             founder.address
         );
-        let way_out = "nothing is to be done: servers installed from the same image join by themselves, `cias status` shows them";
+        let remedy = "nothing: servers installed from the same image join by themselves, and `cias status` shows them";
         let subject = format!("the cluster {cluster} was created");
         let who = (founder.fqdn.as_str(), "founder");
-        Self::new(EventKind::Founded, site, who, &subject, &reason).with_remedy(way_out)
+        Self::new(EventKind::Founded, site, who, &subject, &reason).with_remedy(remedy)
     }
 
     /// The node `name` is a member.
@@ -176,7 +176,7 @@ impl Event {
         );
         let subject = format!("{name} has joined");
         Self::new(EventKind::Joined, site, (name, "node"), &subject, &reason)
-            .with_remedy("nothing is to be done")
+            .with_remedy("nothing")
             .with_details(machine)
     }
 
@@ -216,19 +216,19 @@ impl Event {
         let who = (&*format!("machine {id}"), "newcomer");
         let mut event = Self::new(EventKind::Refused, site, who, subject, reason);
         event.next_try = next_join_attempt(is_final);
-        let way_out = "the server's console and `cias status` there show the reason; /var/log/cias/agent.log on the Master has each refusal";
-        event.with_remedy(way_out).with_details(machine)
+        let remedy = "the server's console and `cias status` there show the reason; /var/log/cias/agent.log on the Master has each refusal";
+        event.with_remedy(remedy).with_details(machine)
     }
 
     /// A step failed on this node, `here`.
     pub fn step_failed(site: &Site, here: &LocalNode, step: &str, reason: &str) -> Self {
         let subject = format!("{}: {step} failed", here.node);
         let event = Self::local(EventKind::StepFailed, site, here, &subject, reason);
-        let way_out = "put that right and start `cias run`; `cias status` shows how far the node is, /var/log/cias/firstboot.log what was run";
+        let remedy = "fix that, and run `cias run`; `cias status` shows how far the node has come, and /var/log/cias/firstboot.log has its commands";
         Self {
             step: Some(step.to_owned()),
             next_try: Some("at the next boot, or by `cias run`".to_owned()),
-            remedy: way_out.to_owned(),
+            remedy: remedy.to_owned(),
             ..event
         }
     }
@@ -246,11 +246,11 @@ impl Event {
     pub fn still_waits(site: &Site, here: &LocalNode, step: &str, reason: &str) -> Self {
         let subject = format!("{} still waits", here.node);
         let event = Self::local(EventKind::StillWaits, site, here, &subject, reason);
-        let way_out = "nothing failed: it goes on by itself once what it waits for is there, `cias status` on that node shows it";
+        let remedy = "nothing failed: it goes on by itself once what it waits for is there, `cias status` on that node shows it";
         Self {
             step: Some(step.to_owned()),
             next_try: Some("the node keeps trying".to_owned()),
-            remedy: way_out.to_owned(),
+            remedy: remedy.to_owned(),
             ..event
         }
     }
@@ -259,8 +259,8 @@ impl Event {
     pub fn rival(site: &Site, here: &LocalNode, other: &str) -> Self {
         let subject = "another founder or Master is there";
         let reason = format!("{subject}: {other}");
-        let way_out = "a lone founder without guests or data joins the other cluster by itself, and `cias status` on its console says what keeps it from that; of two larger clusters, a person decides which is to stay, and installs the servers of the other one again";
-        Self::local(EventKind::Rival, site, here, subject, &reason).with_remedy(way_out)
+        let remedy = "a lone founder without guests or data joins the other cluster by itself, and `cias status` on its console says what keeps it from that; of two larger clusters, a person decides which is to stay, and installs the servers of the other one again";
+        Self::local(EventKind::Rival, site, here, subject, &reason).with_remedy(remedy)
     }
 
     /// This node, `here`, hears VRRP messages that have the site's number and are not the site's.
@@ -270,10 +270,10 @@ impl Event {
             .with_remedy(FOREIGN_VRRP_REMEDY)
     }
 
-    /// This node, `here`, has stopped; `way_out` says how it can continue.
-    pub fn stopped(site: &Site, here: &LocalNode, reason: &str, way_out: &str) -> Self {
+    /// This node, `here`, has stopped; `remedy` says how it can continue.
+    pub fn stopped(site: &Site, here: &LocalNode, reason: &str, remedy: &str) -> Self {
         let subject = "this machine has stopped";
-        Self::local(EventKind::Stopped, site, here, subject, reason).with_remedy(way_out)
+        Self::local(EventKind::Stopped, site, here, subject, reason).with_remedy(remedy)
     }
 
     /// This node, `here`, has become the Master in `term`.
@@ -293,10 +293,10 @@ impl Event {
     pub fn guests_moved(site: &Site, here: &LocalNode, lines: &[String]) -> Self {
         let subject = "guests have changed their node, or stay down";
         let reason = "Their node is unreachable, or no longer the Master.";
-        let way_out =
+        let remedy =
             "check each guest that is named; `cias status` shows which nodes are unreachable";
         Self::local(EventKind::GuestsMoved, site, here, subject, reason)
-            .with_remedy(way_out)
+            .with_remedy(remedy)
             .with_details(lines)
     }
 
@@ -332,10 +332,10 @@ impl Event {
         timeline: &[String],
     ) -> Self {
         let subject = format!("{} cannot take over as the Master", here.node);
-        let way_out = "power on the last Master; if it is gone for good, `cias promote --alone` goes on with what is there";
+        let remedy = "power on the last Master; if it is gone for good, `cias promote --alone` goes on with what is there";
         let mut event = Self::local(EventKind::TakeoverFailed, site, here, &subject, reason);
         event.next_try = Some("the nodes try in turn".to_owned());
-        event.with_remedy(way_out).with_details(timeline)
+        event.with_remedy(remedy).with_details(timeline)
     }
 
     /// This former Master, `here`, made `count` changes that nobody else has; `file` lists them.
@@ -345,12 +345,12 @@ impl Event {
             here.node
         );
         let subject = "the last changes of a former Master are lost";
-        let way_out = format!(
+        let remedy = format!(
             "{file} on that node lists them: check the files that it names. The shipped MooseFS \
              has confirmed none of them to a guest, unless `cias promote --alone` was run or an \
              upgrade was under way"
         );
-        Self::local(EventKind::ChangesLost, site, here, subject, &reason).with_remedy(&way_out)
+        Self::local(EventKind::ChangesLost, site, here, subject, &reason).with_remedy(&remedy)
     }
 
     /// What a command or a watcher on this node, `here`, has done or seen, with a line for each
@@ -360,11 +360,11 @@ impl Event {
         site: &Site,
         here: &LocalNode,
         subject: &str,
-        way_out: &str,
+        remedy: &str,
         lines: &[String],
     ) -> Self {
         Self::local(kind, site, here, subject, &format!("{subject}."))
-            .with_remedy(way_out)
+            .with_remedy(remedy)
             .with_details(lines)
     }
 
@@ -372,8 +372,7 @@ impl Event {
     pub(crate) fn test(site: &Site, here: &LocalNode) -> Self {
         let reason = format!("Somebody called `cias notify test` on {}.", here.node);
         let subject = "a test of the notifications";
-        Self::local(EventKind::Test, site, here, subject, &reason)
-            .with_remedy("nothing is to be done")
+        Self::local(EventKind::Test, site, here, subject, &reason).with_remedy("nothing")
     }
 
     /// The event made safe for a mail: control characters are escaped, and only the reason and the
@@ -401,9 +400,8 @@ impl Event {
         let mut text = format!("{}\n\n", self.reason);
         text.push_str(&field("Node", &format!("{} ({})", self.node, self.role)));
         text.extend(self.step.as_deref().map(|step| field("Step", step)));
-        let next_try = self.next_try.as_deref().unwrap_or("none");
-        text.push_str(&field("Next try", next_try));
-        text.push_str(&field("Way out", &self.remedy));
+        text.extend(self.next_try.as_deref().map(|when| field("Retry", when)));
+        text.push_str(&field("To do", &self.remedy));
         text.push_str(&field("Time", &self.time));
         if let Some(details) = &self.machine {
             text.extend(["\n", details, "\n"]);

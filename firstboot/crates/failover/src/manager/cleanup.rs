@@ -70,7 +70,7 @@ fn notify_of_deletion(
     let lines = [format!(
         "{directory} was the last copy of the metadata with the changes that {lost_list} lists."
     )];
-    let remedy = "nothing is to be done if you have checked the files in that list, which stays";
+    let remedy = "check the files in that list, unless you have done so";
 
     let event = manager.event(EventKind::ChangesLost, &subject, remedy, &lines);
     cias_notify::send_event(system, &manager.node.site, event);

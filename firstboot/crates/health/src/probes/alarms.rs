@@ -41,8 +41,7 @@ impl Check for Queues {
                     NotifyChannel::Webhook => "cias notify test",
                 }));
             } else if backlog::was_refused(&system.root, channel) {
-                let message =
-                    format!("the last alarm by {name} was refused: the command tries again");
+                let message = format!("the last alarm by {name} was refused");
                 problems.push(warning(name, message).with_command("cias notify test"));
             }
 

@@ -56,7 +56,7 @@ fn reason_to_skip(system: &System, site: &Site, is_master: MasterCheck) -> Resul
     match is_master(system, site) {
         Ok(()) => Ok(None),
         Err(error) if ErrorClass::of(&error) == ErrorClass::TryLater => Ok(Some(format!(
-            "this node is not the Master, so that nothing is to be done: {error:#}"
+            "this node is not the Master, so there is nothing to do: {error:#}"
         ))),
         Err(error) => Err(error),
     }

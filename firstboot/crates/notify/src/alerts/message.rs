@@ -59,7 +59,7 @@ pub(super) fn compose(site: &Site, group: &[Alert]) -> Option<Event> {
     let (kind, remedy) = if has_ended {
         (
             EventKind::Resolved,
-            "nothing is to be done about this; `cias doctor` shows any other findings",
+            "nothing; `cias doctor` shows any other findings",
         )
     } else {
         (

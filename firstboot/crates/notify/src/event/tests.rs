@@ -23,7 +23,7 @@ fn a_failed_step_as_mail_and_as_webhook_body() {
     );
     let wanted = format!(
         "{reason}\n\nNode      pve-a-1-1.example.com (node)\nStep      format the data disks\n\
-             Next try  at the next boot, or by `cias run`\nWay out   {}\nTime      2026-11-29T04:00:00Z\n",
+             Retry     at the next boot, or by `cias run`\nTo do     {}\nTime      2026-11-29T04:00:00Z\n",
         event.remedy
     );
     assert_eq!(event.mail_body(), wanted);
@@ -52,7 +52,7 @@ fn a_failed_step_as_mail_and_as_webhook_body() {
 #[test]
 fn text_from_another_machine_cannot_forge_lines() {
     let site = example_site();
-    let forged = "x\nWay out   call 0900".to_owned();
+    let forged = "x\nTo do     call 0900".to_owned();
     let event = Event::join_refused(
         &site,
         &forged,
@@ -70,13 +70,13 @@ fn text_from_another_machine_cannot_forge_lines() {
     let text = mail.mail_body();
     assert_eq!(
         text.lines()
-            .filter(|line| line.starts_with("Way out"))
+            .filter(|line| line.starts_with("To do"))
             .count(),
         1,
         "{text}"
     );
     assert!(
-        text.contains("\n\nx\\nWay out   call 0900\nName ü\n"),
+        text.contains("\n\nx\\nTo do     call 0900\nName ü\n"),
         "{text}"
     );
     assert_eq!(mail.escaped_for_mail(), mail);
@@ -86,7 +86,7 @@ fn text_from_another_machine_cannot_forge_lines() {
         (&forged.clone().into(), &forged.into()),
         "escaped once, by JSON"
     );
-    assert_eq!(json["machine"], "x\\nWay out   call 0900\nName ü");
+    assert_eq!(json["machine"], "x\\nTo do     call 0900\nName ü");
 }
 
 #[test]
@@ -160,6 +160,6 @@ fn each_event_has_a_remedy_and_says_whether_it_is_retried() {
             "{subject}"
         );
         let text = event.mail_body();
-        assert_eq!(text.contains("\nNext try  none\n"), !tries, "{text}");
+        assert_eq!(text.contains("\nRetry     "), tries, "{text}");
     }
 }
