@@ -216,6 +216,24 @@ mod tests {
     }
 
     #[test]
+    fn a_command_in_a_message_is_shown_as_code() {
+        for (message, wanted) in [
+            (
+                "run `a <b>` or `c`",
+                "run <code>a &lt;b&gt;</code> or <code>c</code>",
+            ),
+            ("a stray ` <b>", "a stray ` &lt;b&gt;"),
+        ] {
+            let mut snapshot = crate::testing::example_snapshot();
+            snapshot.findings[0].message = message.to_owned();
+
+            let html = render(&snapshot, "/");
+
+            assert!(html.contains(wanted), "{html}");
+        }
+    }
+
+    #[test]
     fn names_and_messages_stay_text() {
         let markup = || "\"'><img src=x>".to_owned();
         let mut snapshot = healthy_cluster(20, 2).into_snapshot(0);
