@@ -7,7 +7,6 @@ use cias_host::logging::Verbosity;
 use cias_host::system::Sysroot;
 use cias_host::{crash, logging, outcome, startup};
 use cias_machine::install::netboot;
-use clap::Parser;
 
 const LOG_PREFIX: &str = "cias: ";
 
@@ -22,7 +21,7 @@ fn main() -> ExitCode {
     }
 
     let arguments = cli::expand_script_name(std::env::args_os());
-    let command_line = outcome::parsed_or_exit(cli::Cli::try_parse_from(arguments));
+    let command_line = outcome::parsed_or_exit(cli::parse(&arguments));
     logging::init(LOG_PREFIX, command_line.verbosity);
     crash::report_panics(&Sysroot::new(&command_line.root));
     outcome::report_and_exit_code(commands::dispatch(command_line))

@@ -1,6 +1,9 @@
 //! The top-level `--help`, which groups the commands by who needs them. clap has no headings for
 //! subcommands, so the list is built here from their definitions.
 
+use cias_host::system::Sysroot;
+use cias_platform::capabilities;
+use cias_state::shared_storage::SharedStorage;
 use clap::Subcommand;
 
 const WIDTH: usize = 80;
@@ -63,8 +66,32 @@ const GROUPS: [(&str, &[&str]); 4] = [
     ),
 ];
 
+/// The commands that the site or the platform of the node at `root` has no use for. Without a
+/// readable site file, as on a workstation, there are none.
+pub(super) fn needless_commands(root: &Sysroot) -> Vec<&'static str> {
+    let Ok(site) = cias_site::installed::load(root) else {
+        return Vec::new();
+    };
+    let platform = capabilities::of(root);
+    let has_moosefs = SharedStorage::of(root, &site).has_moosefs();
+    let commands = [
+        ("chunkserver-auth", has_moosefs),
+        ("gateway", site.gateway.is_some()),
+        ("hook", !site.hooks.is_empty()),
+        ("recover", has_moosefs),
+        ("repair", has_moosefs),
+        ("rival-chunks", has_moosefs),
+        ("thaw", platform.fences_guests),
+        ("update", platform.gets_updates),
+        // The witness runs outside the cluster.
+        ("witness", false),
+    ];
+    let needless = commands.into_iter().filter(|(_, applies)| !applies);
+    needless.map(|(name, _)| name).collect()
+}
+
 /// clap's default template, with the groups in place of its list of commands.
-pub(super) fn template() -> String {
+pub(super) fn template(left_out: &[&str]) -> String {
     let program = super::Command::augment_subcommands(clap::Command::new("cias"));
     let names = GROUPS.iter().flat_map(|(_, names)| names.iter());
     let name_width = names.map(|name| name.len()).max().unwrap_or_default();
@@ -72,7 +99,7 @@ pub(super) fn template() -> String {
     let mut lines = vec!["{about-with-newline}\n{usage-heading} {usage}".to_owned()];
     for (heading, names) in GROUPS {
         lines.push(format!("\n{heading}:"));
-        for name in names {
+        for name in names.iter().filter(|name| !left_out.contains(name)) {
             let summary = program
                 .find_subcommand(name)
                 .and_then(clap::Command::get_about);
@@ -158,6 +185,26 @@ mod tests {
         visible.sort_unstable();
         grouped.sort_unstable();
         assert_eq!(grouped, visible);
+    }
+
+    #[test]
+    fn a_node_lists_only_the_commands_of_its_site_and_platform() {
+        let tree = cias_host::testing::Tree::from_text("/etc/cias/other = x\n");
+        let is_listed = |name: &str| {
+            let template = template(&needless_commands(&tree.root()));
+            template.contains(&format!("\n  {name} "))
+        };
+        assert_eq!(["thaw", "update", "witness"].map(is_listed), [true; 3]);
+
+        let site_file = tree.root().path(cias_site::installed::SITE_FILE);
+        cias_host::files::write(&site_file, cias_site::testing::example(), 0o600).unwrap();
+
+        assert_eq!(["status", "thaw", "repair"].map(is_listed), [true; 3]);
+        assert_eq!(["hook", "update", "witness"].map(is_listed), [false; 3]);
+
+        cias_platform::testing::mark_as_pve9(&tree.root());
+
+        assert_eq!(["thaw", "update"].map(is_listed), [false, true]);
     }
 
     #[test]

@@ -20,9 +20,10 @@ use std::path::{Path, PathBuf};
 use cias_election::master::wire::WITNESS_PORT;
 use cias_host::logging::Verbosity;
 use cias_host::outcome::EXIT_CODES_HELP;
+use cias_host::system::Sysroot;
 use cias_master::management_files::aliases;
 use cias_setup::node::BootStage;
-use clap::{Args, Parser, Subcommand};
+use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 
 pub use enrol::EnrolCommand;
 pub use simulate::{SimulateArgs, SimulateCommand, SimulateElectorArgs};
@@ -34,7 +35,7 @@ pub use simulate::{SimulateArgs, SimulateCommand, SimulateElectorArgs};
 /// error, one line each. The logs are in /var/log/cias.
 #[derive(Debug, Parser)]
 #[command(name = "cias", version, max_term_width = 80, after_help = EXIT_CODES_HELP)]
-#[command(help_template = help::template())]
+#[command(help_template = help::template(&[]))]
 pub struct Cli {
     /// Directory that stands for / (for tests; commands still run on this machine)
     #[arg(
@@ -565,6 +566,16 @@ Examples:
   cias notify test
   cias notify test --json")]
     Test(OutputArgs),
+}
+
+/// Parses the arguments. Where they ask for help, it lists only the commands for this node.
+pub fn parse(arguments: &[OsString]) -> Result<Cli, clap::Error> {
+    // The site file is read only in the second attempt, because some commands must not wait for a disk.
+    Cli::try_parse_from(arguments).or_else(|_| {
+        let template = help::template(&help::needless_commands(&Sysroot::new("/")));
+        let program = Cli::command().help_template(template);
+        Cli::from_arg_matches(&program.try_get_matches_from(arguments)?)
+    })
 }
 
 /// Returns the arguments to parse. If the program was called through a link that has the name of
