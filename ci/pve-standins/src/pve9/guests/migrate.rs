@@ -17,8 +17,13 @@ use crate::guests::{Guest, config_directory};
 use crate::host::Host;
 use crate::pve9::nodes::{self, Node};
 use crate::pve9::options::Options;
-use crate::pve9::storage;
+use crate::pve9::{read_text, storage};
 use crate::{clock, pvesm};
+
+/// A number in this file makes each migration from this node take at least so many seconds.
+const DURATION_FILE: &str = "/etc/pve-standins-migration-seconds";
+/// The part of that time which is left for the stand-in's own work.
+const SWITCH_OVER: Duration = Duration::from_secs(1);
 
 fn log(text: &str) {
     println!("{} {text}", clock::date_and_time());
@@ -55,6 +60,7 @@ pub fn check_request(host: &Host, guest: &Guest, options: &Options) -> Result<No
 /// Moves a guest, which runs on the target if it ran here.
 pub fn migrate(host: &Host, guest: &Guest, target: &Node, with_local_disks: bool) -> Result<()> {
     let started = Instant::now();
+    let least = Duration::from_secs(read_text(host, DURATION_FILE).trim().parse().unwrap_or(0));
     let result = local_volumes(host, guest, target, with_local_disks).and_then(|volumes| {
         ensure!(
             target.run(host, &["true"]).is_ok(),
@@ -68,6 +74,7 @@ pub fn migrate(host: &Host, guest: &Guest, target: &Node, with_local_disks: bool
             target.address.as_deref().unwrap_or_default()
         ));
         guest.set_lock(Some("migrate"))?;
+        std::thread::sleep(least.saturating_sub(started.elapsed() + SWITCH_OVER));
         transfer(host, guest, target, &volumes).inspect_err(|_| {
             // A guest that has arrived has no file here any more, and stays locked.
             if guest.config_path.exists() {
@@ -76,6 +83,7 @@ pub fn migrate(host: &Host, guest: &Guest, target: &Node, with_local_disks: bool
         })
     });
 
+    std::thread::sleep(least.saturating_sub(started.elapsed()));
     let duration = clock::format_duration(started.elapsed());
     if let Err(error) = result {
         log(&format!(

@@ -12,7 +12,7 @@ use super::status::{Disarm, ManagerStatus, Mode, NodeReport, NodeState, Service,
 use super::watchdog::GuardedLock;
 use super::{
     COMMANDS_FILE, CONFIG_LOCK, StopRequest, agent_lock_name, id_of, request_state,
-    requested_state, resource_id, resources, scaled,
+    requested_state, resource_id, resources, round_length, scaled,
 };
 use crate::db::vm::GuestKind;
 use crate::etc_pve;
@@ -30,10 +30,11 @@ pub fn run(host: &Host) -> Result<u8> {
     let mut lock = GuardedLock::new("ha_manager_lock".to_owned());
     let mut last_online = BTreeMap::new();
     while !stop.is_made() {
+        let began = Instant::now();
         if let Err(error) = round(host, &mut lock, &mut last_online) {
             crate::log(&format!("{error:#}"));
         }
-        stop.pause();
+        stop.pause_until(began + round_length(host, lock.is_held()));
     }
     lock.release(host)?;
     Ok(0)
@@ -323,6 +324,11 @@ impl Manager<'_> {
             (Started, _) if wanted != "started" => RequestStop,
             (Started, Some(true)) => {
                 service.running = Some(1);
+                // A new request has the node check again that the resource runs.
+                service.uid = random_uuid()?;
+                return self.follow_rules(resource, service);
+            }
+            (Started, None) if service.running.is_some() => {
                 return self.follow_rules(resource, service);
             }
             _ => return Ok(()),

@@ -33,13 +33,22 @@ const COMMANDS_FILE: &str = "/etc/pve/ha/crm_commands";
 const CONFIG_LOCK: &str = "domain-ha";
 /// A number in this file, the same on all nodes, makes the times of HA so many times shorter.
 const SPEED_FILE: &str = "/etc/pve-standins-speed";
-/// The pause between two rounds of a daemon.
-const ROUND: Duration = Duration::from_secs(5);
+/// With this file, a daemon that is at work has the [`REAL_ROUND`].
+const REAL_ROUNDS_FILE: &str = "/etc/pve-standins-real-rounds";
+const REAL_ROUND: Duration = Duration::from_secs(10);
+/// The real daemons have this round while they wait for their lock, and in maintenance.
+const SHORT_ROUND: Duration = Duration::from_secs(5);
 
 /// A time of the real programs, at this node's speed.
 pub fn scaled(time: Duration) -> Duration {
     let speed = read_text(&Host::new(), SPEED_FILE).trim().parse();
     time / speed.unwrap_or(1).max(1)
+}
+
+/// The time from the beginning of a daemon's round to that of the next.
+fn round_length(host: &Host, is_at_work: bool) -> Duration {
+    let is_long = is_at_work && host.path(REAL_ROUNDS_FILE).exists();
+    scaled(if is_long { REAL_ROUND } else { SHORT_ROUND })
 }
 
 /// `vm:100` or `ct:101`.
@@ -137,11 +146,12 @@ impl StopRequest {
         self.0.load(Ordering::Relaxed)
     }
 
-    /// Waits for the next round, or until the request is made.
-    fn pause(&self) {
-        let (was_made, deadline) = (self.is_made(), Instant::now() + scaled(ROUND));
-        while self.is_made() == was_made && Instant::now() < deadline {
-            std::thread::sleep(Duration::from_millis(100));
+    /// Waits for the `next_round`, or until the request is made.
+    fn pause_until(&self, next_round: Instant) {
+        let was_made = self.is_made();
+        while self.is_made() == was_made && Instant::now() < next_round {
+            let remaining = next_round.saturating_duration_since(Instant::now());
+            std::thread::sleep(remaining.min(Duration::from_millis(100)));
         }
     }
 }

@@ -92,6 +92,37 @@ fn a_resource_moves_only_after_its_cut_off_node_was_reset() {
 }
 
 #[test]
+fn queued_migrations_wait_for_a_worker_which_outlives_its_round() {
+    needs_fuse!();
+    let (lab, _daemons) = cluster_with_resource();
+    lab.write("node2", "etc/pve-standins-migration-seconds", "3");
+    lab.must_run(
+        "node2",
+        "echo 'max_workers: 1' >>etc/pve/datacenter.cfg \
+         && qm create 102 -virtio0 a_mfs:0.001 && ha-manager add 102",
+    );
+    let status = || output_of(&lab, "node1", "ha-manager status");
+    wait_until("the start", || status().contains("102 (node2, started)"));
+
+    lab.must_run(
+        "node2",
+        "ha-manager migrate vm:101 node1 && ha-manager migrate vm:102 node1",
+    );
+
+    let is_locked = |id| {
+        let file = lab.path("node2", &format!("etc/pve/qemu-server/{id}.conf"));
+        std::fs::read_to_string(file).is_ok_and(|text| text.contains("lock: migrate"))
+    };
+    let mut has_seen_a_lock = false;
+    wait_until("both moves", || {
+        assert!(!(is_locked(102) && is_locked(101)));
+        has_seen_a_lock |= is_locked(101);
+        status().matches("(node1, started)").count() == 2
+    });
+    assert!(has_seen_a_lock);
+}
+
+#[test]
 fn a_resource_goes_to_its_preferred_node_only_with_failback() {
     needs_fuse!();
     let (lab, _daemons) = cluster_with_resource();
