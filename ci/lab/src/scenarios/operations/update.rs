@@ -133,6 +133,10 @@ fn stop_at_broken_package(rack: &Rack, traces: &GuestTraces) -> Result<()> {
         .run("grep 'this package is broken' /var/log/cias/apt.log && rm /root/update-fails")?;
     for index in [0, 2] {
         rack.servers[index].run(&has_version(OLD_VERSIONS[index]))?;
+        // All nodes have downloaded before the first one's turn.
+        rack.servers[index].run(&format!(
+            "ls /var/cache/apt/archives/pve-qemu-kvm_{NEW_VERSION}_all.deb"
+        ))?;
     }
     rack.servers[2].run_expecting("cias doctor --patient", 1, &[&stopped])?;
     rack.servers[2].run_expecting("cias status", 0, &[&stopped, "in maintenance"])?;

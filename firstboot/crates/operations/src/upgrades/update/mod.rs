@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use cias_cluster::peers;
+use cias_host::parallel::parallel_map;
 use cias_platform::{Platform, capabilities};
 use cias_state::update::UpdateRecord;
 
@@ -32,6 +33,8 @@ const MOUNT_TURN_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// Each attempt may have all nodes examine themselves.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+
+const MAX_PARALLEL_DOWNLOADS: usize = 16;
 
 /// Begins an update, or resumes one that has stopped.
 pub fn run(
@@ -75,7 +78,21 @@ pub fn run(
     if !confirm(confirmation, &plan, "yes")? {
         return Ok(plan);
     }
+    // A node that an earlier attempt has left in maintenance must not wait for the others.
+    if record.current.is_none() {
+        download_ahead(local_node, &record.remaining);
+    }
     roll_out(local_node, record, FOR_UPDATE)
+}
+
+/// Has all `nodes` download at once. At its turn each fetches what it still lacks, or stops the update.
+fn download_ahead(local_node: &LocalNode, nodes: &[String]) {
+    log::info!("all nodes download their packages");
+    parallel_map(nodes, MAX_PARALLEL_DOWNLOADS, |node| {
+        if let Err(error) = local_node.execute(node, UpdateStep::Download) {
+            log::warn!("{node} repeats its download at its turn: {error:#}");
+        }
+    });
 }
 
 /// Goes on with the update that has rebooted this node. The agent calls this.

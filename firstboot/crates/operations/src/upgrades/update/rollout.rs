@@ -72,7 +72,7 @@ impl Rollout<'_> {
                 break;
             };
             if !self.record.replaces_mounts {
-                log::info!("{next} downloads its packages");
+                log::info!("{next} downloads any packages that it lacks");
                 self.execute(&next, UpdateStep::Download)?;
             }
 
