@@ -164,6 +164,7 @@ pub fn objection_of_target(
     system: &System,
     planned: &GuestMove,
     ignores_qemu: bool,
+    versions: &mut qemu::KnownVersions,
 ) -> Result<Option<String>> {
     let to = &planned.to;
     if !Members::read(&system.root)?.is_some_and(|members| members.is_online(to)) {
@@ -176,6 +177,6 @@ pub fn objection_of_target(
         }
         Err(error) => Err(error),
         Ok(()) if ignores_qemu => Ok(None),
-        Ok(()) => qemu::objection(system, planned, &target),
+        Ok(()) => qemu::objection(system, planned, &target, versions),
     }
 }

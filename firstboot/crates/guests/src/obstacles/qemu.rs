@@ -1,6 +1,7 @@
 //! Keeps a VM from a node whose QEMU is older than the VM's machine type. Proxmox VE refuses to
 //! start it there.
 
+use std::collections::BTreeMap;
 use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
@@ -86,16 +87,24 @@ fn installed_here(root: &Sysroot) -> Result<Option<QemuVersion>> {
     Ok(package.and_then(|package| QemuVersion::parse(package.version)))
 }
 
+/// What [`installed_on`] has found, by node. Asking takes a login, so a plan asks each node once.
+pub type KnownVersions = BTreeMap<String, Option<QemuVersion>>;
+
 /// Why `target` could not run a guest of this node, if its QEMU is too old.
 pub(super) fn objection(
     system: &System,
     planned: &GuestMove,
     target: &ClusterPeer,
+    known: &mut KnownVersions,
 ) -> Result<Option<String>> {
     if planned.kind != GuestKind::Vm {
         return Ok(None);
     }
-    let Some(found) = installed_on(system, &planned.from, target)? else {
+    if !known.contains_key(&target.name) {
+        let version = installed_on(system, &planned.from, target)?;
+        known.insert(target.name.clone(), version);
+    }
+    let Some(found) = known[&target.name] else {
         return Ok(None);
     };
     let needed = needed_by(&system.root, planned)?;

@@ -320,6 +320,7 @@ fn plan_migrations(
     }
 
     let mut asked = BTreeSet::new();
+    let mut versions = BTreeMap::new();
     loop {
         let plan = match shown {
             Some(shown) => cias_guests::replan(&inventory, intent, shown),
@@ -338,8 +339,12 @@ fn plan_migrations(
                 };
                 let is_new = asked.insert((planned.id, to.clone()));
                 if is_new
-                    && let Some(objection) =
-                        objection_of_target(local_node.system, &possible, options.ignores_qemu)?
+                    && let Some(objection) = objection_of_target(
+                        local_node.system,
+                        &possible,
+                        options.ignores_qemu,
+                        &mut versions,
+                    )?
                 {
                     guest.objections.insert(possible.to, objection);
                     is_accepted = false;
