@@ -134,7 +134,7 @@ pub(crate) const ALL: &[Scenario] = &[
     },
     Scenario {
         name: "many-moves",
-        description: "30 guests leave a node one at a time, several at once, and despite a kill; prints the ratio of the times",
+        description: "30 guests wait in ha-manager's queue, leave a node despite a kill, and return",
         image: ImageVariant::Pve9,
         run: |lab| run_on_cluster(lab, "many-moves", 3, many_moves::run),
     },

@@ -173,9 +173,8 @@ fn hand_everything_over(
         &evacuation.guests.moves,
         request::StopConsent::NoGuest,
     )?;
-    let mut done = evacuation.execute(local_node)?;
+    let mut done = ha_placed::execute_and_hand_over(local_node, evacuation)?;
     done.follow_ups = follow_ups;
-    done.append(ha_placed::hand_over(local_node, &evacuation.guests)?);
 
     done.steps.extend(storage.execute(local_node)?);
     // The drain may take hours, in which guests or the Master's role may have come here. No plan

@@ -2,6 +2,8 @@
 //! favour, so it places them itself once their node is in its maintenance mode.
 
 use std::collections::BTreeSet;
+use std::thread;
+use std::time::Duration;
 
 use anyhow::Result;
 use cias_cluster::peers;
@@ -9,12 +11,14 @@ use cias_guests::ha::{ha_manager, placements};
 use cias_guests::moves::MoveRecord;
 use cias_guests::obstacles::has_ha_rules;
 use cias_guests::{GuestMove, Inventory, MoveMethod, Plan};
+use cias_host::logging::Destination;
 use cias_host::system::Sysroot;
+use cias_host::wait::Wait;
 use cias_platform::cluster::durability;
 use cias_platform::guests::config::{self, DiskSharing, GuestConfig};
 use cias_platform::guests::ha_status::HaStatus;
 
-use super::moving;
+use super::{Evacuation, moving, parallel};
 use crate::common::local_node::LocalNode;
 use crate::common::report::OperationReport;
 use crate::common::request::{self, GuestArrival};
@@ -48,11 +52,55 @@ pub(super) fn wait_for_group(local_node: &LocalNode, planned: &GuestMove) -> Res
     Ok(())
 }
 
+/// Executes the `evacuation`, and then does what [`hand_over`] does.
+pub(crate) fn execute_and_hand_over(
+    local_node: &LocalNode,
+    evacuation: &Evacuation,
+) -> Result<OperationReport> {
+    let log = Destination::current();
+    let (moved, has_begun) = thread::scope(|scope| {
+        let moves = scope.spawn(|| {
+            let _log = log.enter();
+            evacuation.execute(local_node)
+        });
+        let has_begun = begin_once_empty(local_node, &evacuation.guests, || moves.is_finished());
+        (parallel::join(moves), has_begun)
+    });
+
+    let mut done = moved?;
+    if !has_begun? {
+        done.append(hand_over(local_node, &evacuation.guests)?);
+    }
+    Ok(done)
+}
+
+/// Begins ha-manager's maintenance if all guests leave before the evacuation `has_ended`, and returns
+/// whether it did. ha-manager then takes the request in the round in which it reports the last moves.
+fn begin_once_empty(
+    local_node: &LocalNode,
+    plan: &Plan,
+    has_ended: impl Fn() -> bool,
+) -> Result<bool> {
+    let root = local_node.root;
+    let me = &local_node.identity.name;
+    let has_arrived = |it: &GuestMove| root.exists(&it.kind.config_file(&it.to, it.id));
+    let is_empty = || plan.refusals.is_empty() && plan.moves.iter().all(has_arrived);
+    Wait::new(local_node.system.runner, Duration::MAX)
+        .every(parallel::POLL_INTERVAL)
+        .until(|| Ok(has_ended() || is_empty()))?;
+
+    if has_ended() || HaStatus::read(root).moves_at(me).is_empty() {
+        return Ok(false);
+    }
+    ha_manager::begin_maintenance(local_node.system, me)?;
+    Ok(true)
+}
+
 /// Begins ha-manager's maintenance of this node, and waits for the rest of the `plan`'s moves.
 ///
 /// That mode moves every running resource, without regard to memory, storages or replicas. So all
 /// guests without rules have left before, and those that cannot move are off.
-pub(crate) fn hand_over(local_node: &LocalNode, plan: &Plan) -> Result<OperationReport> {
+fn hand_over(local_node: &LocalNode, plan: &Plan) -> Result<OperationReport> {
     let root = local_node.root;
     let me = &local_node.identity.name;
     let mut leaving = BTreeSet::new();

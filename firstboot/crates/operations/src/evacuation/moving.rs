@@ -7,11 +7,17 @@ use cias_guests::moves::executor::{self, MoveLock};
 use cias_guests::moves::{self, MoveRecord};
 use cias_guests::restore::archive;
 use cias_guests::{GuestMove, MoveMethod};
+use cias_host::files;
 use cias_host::outcome::ErrorClass;
 use cias_host::wait::Wait;
+use cias_platform::guests::ha;
 
 use crate::common::local_node::{LocalNode, SETTLE_TIMEOUT};
 use crate::common::request;
+
+/// ha-manager reports many migrations in one round, and sshd drops logins beyond ten at once. So the
+/// commands of this node take turns in the last step, in which the new node starts nothing.
+const HA_ARRIVAL_LOCK: &str = "/run/cias/arrival.lock";
 
 /// Makes a move, and returns its last record, which says whether it has failed.
 pub(crate) fn execute(local_node: &LocalNode, planned: &GuestMove) -> Result<MoveRecord> {
@@ -21,6 +27,13 @@ pub(crate) fn execute(local_node: &LocalNode, planned: &GuestMove) -> Result<Mov
     let lock = lock_with_quorum(local_node, planned.id)?;
     local_node.move_executor()?.begin(&lock, planned)?;
     drop(lock);
+
+    let root = local_node.root;
+    let is_arrival =
+        planned.method.is_migration() && ha::ha_manager_guests(root)?.contains(&planned.id);
+    let _turn = is_arrival
+        .then(|| files::lock_blocking(&root.path(HA_ARRIVAL_LOCK)))
+        .transpose()?;
     follow(local_node, planned.id)
 }
 

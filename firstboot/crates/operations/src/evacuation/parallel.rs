@@ -1,7 +1,11 @@
 //! Makes several migrations at once. Most of a small guest's move is spent waiting for Proxmox VE,
 //! whereas large copies would only share one link.
+//!
+//! ha-manager takes up to 20 s to begin a migration, and as long to report its end. So its moves are
+//! requested ahead, and wait in its queue, from which they cannot be withdrawn.
 
-use std::collections::BTreeMap;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 use std::panic::resume_unwind;
 use std::thread::{self, ScopedJoinHandle};
 use std::time::Duration;
@@ -17,15 +21,19 @@ use cias_host::outcome::ErrorClass;
 use cias_host::system::{Sysroot, System};
 use cias_host::wait::Wait;
 use cias_platform::cluster::liveness;
-use cias_platform::network::migration;
+use cias_platform::guests::ha;
+use cias_platform::network::migration::{self, MigrationLimits};
 
 /// How much the migrations under way may copy together. A larger one runs alone.
 pub(crate) const MAX_BYTES_AT_ONCE: u64 = 16 << 30;
 
+/// A move of 5 s is open for up to 40 s, so this many keep one of ha-manager's workers busy.
+const OPEN_MOVES_PER_WORKER: usize = 8;
+
 /// A write to `/etc/pve` takes milliseconds unless corosync is short of bandwidth or processor time.
 const MAX_ROUND_TRIP: Duration = Duration::from_secs(1);
 
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Calls `migrate` for each of the `planned` moves, which copy so many `bytes` by guest. The results
 /// keep the plan's order. After a failure no further move begins, and those under way are awaited.
@@ -46,6 +54,33 @@ fn is_cluster_calm(root: &Sysroot) -> bool {
         && liveness::prove(root, MAX_ROUND_TRIP).is_ok()
 }
 
+/// Whether the migrations stay within the `limits` while all these `moves` are open. ha-manager makes
+/// those of the `ha_guests` in an order of its own, so each node's largest may run together.
+fn is_within_limits(
+    mut moves: Vec<&GuestMove>,
+    bytes: &BTreeMap<u32, u64>,
+    ha_guests: &BTreeSet<u32>,
+    limits: MigrationLimits,
+) -> bool {
+    moves.sort_by_key(|it| Reverse(bytes[&it.id]));
+    let mut requests = BTreeMap::<&str, usize>::new();
+    let mut copies = Vec::new();
+    for GuestMove { id, from, .. } in &moves {
+        if ha_guests.contains(id) {
+            let requests = requests.entry(from).or_default();
+            *requests += 1;
+            if *requests > limits.ha_workers {
+                continue;
+            }
+        }
+        copies.push(bytes[id]);
+    }
+
+    moves.len() <= limits.at_once.saturating_mul(OPEN_MOVES_PER_WORKER)
+        && copies.len() <= limits.at_once
+        && copies.iter().sum::<u64>() <= MAX_BYTES_AT_ONCE
+}
+
 /// A move joins others only while the cluster `is_calm`.
 fn migrate_while<T: Send>(
     system: &System,
@@ -55,12 +90,18 @@ fn migrate_while<T: Send>(
     migrate: impl Fn(&GuestMove) -> Result<T> + Sync,
 ) -> Result<Vec<T>> {
     let root = &system.root;
-    let limit = migration::max_at_once(root)?;
+    let limits = migration::limits(root)?;
     // ha-manager shows a move only seconds after the request, too late for the check of the next one.
     let mut must_be_alone = BTreeMap::new();
     for GuestMove { id, .. } in planned {
         must_be_alone.insert(*id, has_ha_rules(root, *id)?);
     }
+    // A move that ha-manager does not make, or makes on another node, waits for the queue to drain.
+    let ha_guests = ha::ha_manager_guests(root)?;
+    let is_queued = |id| ha_guests.contains(id) && !must_be_alone[id];
+    let mut order: Vec<&GuestMove> = planned.iter().collect();
+    order.sort_by_key(|it| is_queued(&it.id).then_some(&it.from));
+
     // Each move has timeouts of its own.
     let wait = Wait::new(system.runner, Duration::MAX).every(POLL_INTERVAL);
     let mut ended = BTreeMap::new();
@@ -68,16 +109,16 @@ fn migrate_while<T: Send>(
     thread::scope(|scope| {
         let mut running = BTreeMap::<u32, ScopedJoinHandle<Result<T>>>::new();
         let mut result = Ok(true);
-        for next in planned {
+        for next in order {
             result = wait.until(|| {
                 let finished = running.extract_if(.., |_, it| it.is_finished());
                 ended.extend(finished.map(|(id, thread)| (id, join(thread))));
-                let total: u64 = running.keys().chain([&next.id]).map(|id| bytes[id]).sum();
-                let has_room = running.len() < limit && total <= MAX_BYTES_AT_ONCE;
-                let may_join = running
-                    .keys()
-                    .chain([&next.id])
-                    .all(|id| !must_be_alone[id]);
+                let is_open = |it: &&GuestMove| it.id == next.id || running.contains_key(&it.id);
+                let open: Vec<_> = planned.iter().filter(is_open).collect();
+                let may_join = open.iter().all(|it| !must_be_alone[&it.id]);
+                // A guest may have left HA since the first move, and then waits in no queue.
+                let has_room = ha::ha_manager_guests(root)
+                    .is_ok_and(|ha_guests| is_within_limits(open, bytes, &ha_guests, limits));
                 Ok(running.is_empty() || (has_room && may_join && is_calm()))
             });
             if result.is_err() || ended.values().any(Result::is_err) {
@@ -91,7 +132,8 @@ fn migrate_while<T: Send>(
             });
             // The check of the next move counts the memory of those that are in the journal.
             let is_in_journal = || matches!(moves::find_open(root, next.id), Ok(Some(_)));
-            result = wait.until(|| Ok(thread.is_finished() || is_in_journal()));
+            result = Wait::fast(system.runner, Duration::MAX)
+                .until(|| Ok(thread.is_finished() || is_in_journal()));
             running.insert(next.id, thread);
             if result.is_err() {
                 break;
@@ -104,7 +146,7 @@ fn migrate_while<T: Send>(
     all_or_first_error(planned.iter().filter_map(|it| ended.remove(&it.id)))
 }
 
-fn join<T>(thread: ScopedJoinHandle<T>) -> T {
+pub(super) fn join<T>(thread: ScopedJoinHandle<T>) -> T {
     thread.join().unwrap_or_else(|panic| resume_unwind(panic))
 }
 
@@ -119,7 +161,6 @@ fn all_or_first_error<T>(results: impl Iterator<Item = Result<T>>) -> Result<Vec
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
     use std::sync::{Condvar, Mutex};
 
     use cias_cluster::testing::voting::single_voter_view;
@@ -156,13 +197,12 @@ mod tests {
     /// Migrates the guests 0, 1 and so on, which have these `sizes`. No move ends before `together`
     /// have begun, and the guests in `failing` fail.
     fn run(
-        settings: &str,
+        tree: &Tree,
         sizes: &[u64],
         is_calm: bool,
         together: usize,
         failing: &[u32],
     ) -> (Result<Vec<u32>>, Seen) {
-        let tree = node(settings);
         let root = tree.root();
         let bytes: BTreeMap<u32, u64> = (0..).zip(sizes.iter().copied()).collect();
         let move_of = |id: &u32| GuestMove::new(*id, "a", "b", MoveMethod::MigrateLive);
@@ -171,8 +211,8 @@ mod tests {
 
         let migrate = |planned: &GuestMove| {
             let id = planned.id;
-            assert_eq!(moves::open(&root).unwrap().len(), id as usize);
             let mut state = seen.lock().unwrap();
+            assert_eq!(moves::open(&root).unwrap().len(), state.begun.len());
             state.begun.push(id);
             state.under_way.insert(id);
             state.most_at_once = state.most_at_once.max(state.under_way.len());
@@ -207,10 +247,71 @@ mod tests {
             ("", 99 * GIB, true, 1),
             ("", GIB, false, 1),
         ] {
-            let (result, seen) = run(settings, &[size; 10], is_calm, wanted, &[]);
+            let (result, seen) = run(&node(settings), &[size; 10], is_calm, wanted, &[]);
             assert_eq!(result.unwrap(), (0..10).collect::<Vec<_>>());
             assert_eq!(seen.begun, (0..10).collect::<Vec<_>>());
             assert_eq!(seen.most_at_once, wanted, "{settings} {size} {is_calm}");
+        }
+    }
+
+    fn node_with_ha_guests(settings: &str, ids: impl Iterator<Item = u32>) -> Tree {
+        let tree = node(settings);
+        let resources: Vec<_> = ids.map(|id| format!("vm: {id}\n")).collect();
+        let file = tree.root().path("/etc/pve/ha/resources.cfg");
+        put(&file, resources.join("\n"));
+        tree
+    }
+
+    #[test]
+    fn the_moves_of_ha_guests_are_requested_ahead_unless_too_many_would_run() {
+        for (settings, size, is_calm, wanted) in [
+            ("", 4 * GIB, true, 32),
+            ("max_workers: 1\n", 16 * GIB, true, 8),
+            ("", 5 * GIB, true, 3),
+            ("bwlimit: migration=50000\n", GIB, true, 1),
+            ("", GIB, false, 1),
+        ] {
+            let tree = node_with_ha_guests(settings, 0..34);
+            let (result, seen) = run(&tree, &[size; 34], is_calm, wanted, &[]);
+            assert_eq!(result.unwrap(), (0..34).collect::<Vec<_>>());
+            assert_eq!(seen.most_at_once, wanted, "{settings} {size} {is_calm}");
+        }
+    }
+
+    #[test]
+    fn guests_outside_ha_move_first_and_the_results_keep_the_plans_order() {
+        let tree = node_with_ha_guests("", [0, 2, 3].into_iter());
+        let (result, seen) = run(&tree, &[GIB; 5], true, 1, &[]);
+        assert_eq!(seen.begun, [1, 4, 0, 2, 3]);
+        assert_eq!(result.unwrap(), [0, 1, 2, 3, 4]);
+    }
+
+    #[test]
+    fn each_node_has_its_own_workers_and_may_run_its_largest_moves_together() {
+        // A letter is a guest's node, and a capital one stands for a guest outside HA.
+        for (nodes, gibibytes, wanted) in [
+            ("aaaaaa", "111111", true),
+            ("aabb", "1111", true),
+            ("aaaab", "11111", false),
+            ("aaaaA", "11111", false),
+            ("aaaaaa", "111555", true),
+            ("aaaaaa", "112555", false),
+        ] {
+            let sizes = gibibytes.bytes().map(|it| u64::from(it - b'0') * GIB);
+            let bytes = (0..).zip(sizes).collect();
+            let (mut moves, mut ha_guests) = (Vec::new(), BTreeSet::new());
+            for (id, node) in (0..).zip(nodes.chars()) {
+                let from = node.to_lowercase().to_string();
+                moves.push(GuestMove::new(id, &from, "c", MoveMethod::Migrate));
+                ha_guests.extend(node.is_lowercase().then_some(id));
+            }
+            let limits = MigrationLimits {
+                ha_workers: 4,
+                at_once: 4,
+            };
+
+            let found = is_within_limits(moves.iter().collect(), &bytes, &ha_guests, limits);
+            assert_eq!(found, wanted, "{nodes} {gibibytes}");
         }
     }
 
@@ -242,7 +343,7 @@ mod tests {
 
     #[test]
     fn a_failure_lets_the_moves_under_way_end_and_begins_no_other() {
-        let (result, seen) = run("", &[GIB; 10], true, 4, &[0, 1, 2, 3]);
+        let (result, seen) = run(&node(""), &[GIB; 10], true, 4, &[0, 1, 2, 3]);
 
         let all = "guest 0 has failed; guest 1 has failed; guest 2 has failed; guest 3 has failed";
         assert_fails(result, ErrorClass::TryLater, all);

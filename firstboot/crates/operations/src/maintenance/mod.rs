@@ -180,8 +180,7 @@ pub(crate) fn evacuate_this_node(
         rechecked?;
     }
 
-    let mut moved = evacuation.execute(local_node)?;
-    moved.append(ha_placed::hand_over(local_node, &evacuation.guests)?);
+    let mut moved = ha_placed::execute_and_hand_over(local_node, &evacuation)?;
     // If the Master has failed during the moves, this node may have taken over.
     if local_node.master()?.name == *name {
         moved.append(Evacuation::plan_with(local_node, false, None, options)?.execute(local_node)?);

@@ -17,19 +17,32 @@ pub fn configured(root: &Sysroot) -> Result<Option<Network>> {
     Ok(parse_network(&pmxcfs::read_or_empty(root, DATACENTER_CFG)?))
 }
 
-/// How many guests may migrate at once. A `bwlimit` holds for each migration, so several would
-/// together exceed what its author has allowed.
-pub fn max_at_once(root: &Sysroot) -> Result<usize> {
+/// How many guests migrate at once.
+#[derive(Clone, Copy)]
+pub struct MigrationLimits {
+    /// How many ha-manager moves off each node, however many it was asked for.
+    pub ha_workers: usize,
+    /// How many the administrator allows. A `bwlimit` holds for each migration, so several would
+    /// together exceed it.
+    pub at_once: usize,
+}
+
+pub fn limits(root: &Sysroot) -> Result<MigrationLimits> {
     let text = pmxcfs::read_or_empty(root, DATACENTER_CFG)?;
     let value = |key| text.lines().find_map(|line| line.strip_prefix(key));
     let is_limited = value("bwlimit:")
         .is_some_and(|limits| limits.contains("migration=") || limits.contains("default="));
 
+    let default = capabilities::of(root).default_max_workers;
     let configured = value("max_workers:").and_then(|number| number.trim().parse().ok());
-    Ok(match configured {
-        Some(workers @ 1..) => workers,
-        _ if is_limited => 1,
-        _ => capabilities::of(root).default_max_workers,
+    let (ha_workers, at_once) = match configured {
+        Some(workers @ 1..) => (workers, workers),
+        _ if is_limited => (default, 1),
+        _ => (default, default),
+    };
+    Ok(MigrationLimits {
+        ha_workers,
+        at_once,
     })
 }
 
