@@ -191,6 +191,38 @@ fn a_node_installs_and_reboots_only_in_maintenance() {
 }
 
 #[test]
+fn all_nodes_download_at_once() {
+    let node = outdated_node(&[Alive, Alive], "");
+    // A resumed update is not refused for this cluster's health.
+    let record = json!({"coordinator": "b", "remaining": [], "saved_at": 0});
+    node.put(RECORD, record.to_string());
+    let hold = node.put("hold", "");
+    let downloads = node.put("downloads", "");
+    let download = "echo >>$ROOT/downloads; while [ -e $ROOT/hold ]; do /bin/sleep 0.1; done";
+    node.put("installation", download);
+    let ssh = SSH
+        .replace("[]}' ;;", r#"[{"name": "x", "new_version": "2"}]}' ;;"#)
+        .replace(
+            "*) exit 255",
+            &format!("*download*) {download} ;;\n*) exit 255"),
+        );
+    node.stub("ssh", Some(&ssh));
+
+    let mut child = node
+        .command(&["update", "--yes", "--quiet"], &[])
+        .spawn()
+        .unwrap();
+    let have_all_begun = Wait::fast(&HostRunner::unrestricted(), Duration::from_mins(1))
+        .until(|| Ok(std::fs::read(&downloads)?.len() == 3));
+    child.kill().unwrap();
+    child.wait().unwrap();
+    std::fs::remove_file(hold).unwrap();
+
+    assert!(have_all_begun.unwrap());
+    assert!(!node.path(OWN_MAINTENANCE).exists());
+}
+
+#[test]
 fn apt_runs_to_its_end_when_the_command_is_killed() {
     let node = outdated_node(&[Alive, Alive], "");
     node.put(OWN_MAINTENANCE, "[]");
