@@ -13,7 +13,7 @@ use storage_lab::{
     Cluster, Daemon, Drive, Node, Plan, Programs, SLOW_FLUSH, flushes_of, wait_until,
 };
 
-use super::workloads::Hardware;
+use super::workloads::{Hardware, Image};
 
 const NODES: [usize; 3] = [0, 1, 2];
 
@@ -205,9 +205,16 @@ impl Contender {
         Ok(result)
     }
 
-    pub fn create_image(&self, node: usize, name: &str, bytes: u64) -> Result<()> {
+    fn format_of(&self, image: Image) -> &'static str {
+        match (&self.storage, image) {
+            (Storage::MooseFs, Image::Qcow2) => "qcow2",
+            _ => "raw",
+        }
+    }
+
+    pub fn create_image(&self, node: usize, name: &str, image: Image) -> Result<()> {
         let node = self.cluster.node(node);
-        let image = match self.storage {
+        let file = match self.storage {
             Storage::MooseFs => node.mount().join(name),
             Storage::Ceph => format!("rbd:rbd/{name}:conf={CEPH_SETTINGS}").into(),
         };
@@ -219,15 +226,21 @@ impl Contender {
                 &self.qemu_img,
                 &"create",
                 &"-f",
-                &"raw",
-                &image,
-                &bytes.to_string(),
+                &self.format_of(image),
+                &file,
+                &image.bytes().to_string(),
             ],
         )
         .map(drop)
     }
 
-    pub fn open_image(&self, node: usize, name: &str, depth: usize) -> Result<Vec<Drive>> {
+    pub fn open_image(
+        &self,
+        node: usize,
+        name: &str,
+        image: Image,
+        depth: usize,
+    ) -> Result<Vec<Drive>> {
         let node = self.cluster.node(node);
         let file = match self.storage {
             Storage::MooseFs => format!(
@@ -238,7 +251,8 @@ impl Contender {
                 format!("file.driver=rbd,file.pool=rbd,file.image={name},file.conf={CEPH_SETTINGS}")
             }
         };
-        Drive::open_queue(node, &format!("driver=raw,{file}"), depth)
+        let format = self.format_of(image);
+        Drive::open_queue(node, &format!("driver={format},{file}"), depth)
     }
 
     /// Waits until each QEMU has ended, so that none writes or ends during the next run.

@@ -28,6 +28,7 @@ impl Image {
             Self::Small(0) | Self::Stream => 4 * CHUNK,
             Self::Small(_) => CHUNK,
             Self::Large => LARGE_CHUNKS * CHUNK,
+            Self::Qcow2 => 64 * CHUNK,
         }
     }
 
@@ -42,7 +43,7 @@ impl Image {
     }
 
     fn data_per_chunk(self) -> u64 {
-        if self == Self::Large {
+        if matches!(self, Self::Large | Self::Qcow2) {
             DATA_PER_CHUNK
         } else {
             CHUNK
@@ -55,7 +56,7 @@ impl Image {
         self.scatter(index, CHUNK - length..CHUNK)
     }
 
-    /// The same in the holes of the large image.
+    /// The same in the holes of a sparse image.
     pub fn hole_block(self, index: u64) -> u64 {
         self.scatter(index, 0..CHUNK - self.data_per_chunk())
     }

@@ -70,7 +70,7 @@ impl<'a> RunningQueue<'a> {
             let is_due = match self.queue.image {
                 Image::Stream => number * MIB < Image::Stream.bytes(),
                 Image::Large => number < COLD_REQUESTS && goes_on(),
-                Image::Small(_) => goes_on(),
+                Image::Small(_) | Image::Qcow2 => goes_on(),
             };
             if !is_due {
                 return Ok(latencies);

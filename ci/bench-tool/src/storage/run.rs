@@ -51,6 +51,7 @@ fn image_name(image: Image, hardware: Hardware, round: usize) -> String {
     match image {
         Image::Small(number) => format!("small-{number}"),
         Image::Large => "large".to_owned(),
+        Image::Qcow2 => "thin".to_owned(),
         Image::Stream => format!("stream-{hardware:?}-{round}"),
     }
 }
@@ -94,9 +95,9 @@ impl WorkloadRunner {
             if let Entry::Vacant(entry) = drives.entry(name_of(queue)) {
                 let sharing = plan.queues().filter(|other| other.image == queue.image);
                 let depth = sharing.map(|other| other.depth).sum();
-                let opened = self
-                    .contender
-                    .open_image(node_of(queue), entry.key(), depth)?;
+                let opened =
+                    self.contender
+                        .open_image(node_of(queue), entry.key(), queue.image, depth)?;
                 entry.insert(opened);
             }
         }
@@ -127,12 +128,15 @@ impl WorkloadRunner {
         // `qemu-img create` already writes to the first chunk.
         let earlier_chunks = self.contender.chunk_ids();
         self.contender
-            .create_image(GUESTS_NODE, name, queue.image.bytes())?;
+            .create_image(GUESTS_NODE, name, queue.image)?;
         if queue.pattern == Pattern::SequentialWrite {
             return Ok(StoredImage::default());
         }
 
-        let mut drive = self.contender.open_image(GUESTS_NODE, name, 1)?.remove(0);
+        let mut drive = self
+            .contender
+            .open_image(GUESTS_NODE, name, queue.image, 1)?
+            .remove(0);
         for range in queue.image.data_ranges() {
             for offset in range.step_by(usize::try_from(MIB)?) {
                 self.content.write(&mut drive, offset, MIB)?;

@@ -27,7 +27,7 @@ pub enum Pattern {
     Commit,
     /// The same, but all writes that wait for a flush share one, as in a guest's kernel.
     CommitWithMergedFlush,
-    /// Writes into a hole of the large image, and flushes.
+    /// Writes into a hole of a sparse image, and flushes.
     CommitIntoHole,
     /// Overwrites a block of the large image that no cache has, and flushes.
     ColdCommit,
@@ -57,6 +57,8 @@ pub enum Image {
     Small(usize),
     /// Sparse, with some data in each chunk.
     Large,
+    /// A smaller one of that kind, as qcow2 without preallocation. Ceph has only raw images.
+    Qcow2,
     /// A new one for each round and hardware.
     Stream,
 }
@@ -75,6 +77,8 @@ pub enum StorageWorkload {
     Commit16,
     Commit16Merged,
     CommitLarge,
+    Qcow2Commit,
+    Qcow2Commit16,
     Read,
     Read32,
     Write32,
@@ -85,6 +89,7 @@ pub enum StorageWorkload {
     SequentialRead,
     SlowCommit,
     SlowCommit16,
+    SlowQcow2Commit,
     SlowMix,
     SlowReadBesideCommits,
     SlowReadBesideVm,
@@ -137,7 +142,7 @@ fn plan(name: &'static str, image: Image, pattern: Pattern, depth: usize) -> Wor
 impl StorageWorkload {
     pub fn plan(self) -> WorkloadPlan {
         use Hardware::{Gigabit, SlowFlush};
-        use Image::{Large, Small, Stream};
+        use Image::{Large, Qcow2, Small, Stream};
         use Pattern::{
             ColdCommit, ColdRead, ColdWrite, Commit, CommitIntoHole, CommitWithMergedFlush, Mix,
             SequentialRead, SequentialReadOnWritersNode, SequentialWrite,
@@ -153,6 +158,14 @@ impl StorageWorkload {
             Self::CommitLarge => {
                 let name = "write and flush, depth 1, large image";
                 plan(name, Large, CommitIntoHole, 1)
+            }
+            Self::Qcow2Commit => {
+                let name = "write and flush, depth 1, thin qcow2";
+                plan(name, Qcow2, CommitIntoHole, 1)
+            }
+            Self::Qcow2Commit16 => {
+                let name = "write and flush, depth 16, thin qcow2";
+                plan(name, Qcow2, CommitIntoHole, 16)
             }
             Self::Read => plan("cold reads, depth 1", Large, ColdRead, 1),
             Self::Read32 => plan("cold reads, depth 32", Large, ColdRead, 32),
@@ -175,6 +188,7 @@ impl StorageWorkload {
             Self::SequentialRead => plan("sequential read", Stream, SequentialRead, 16),
             Self::SlowCommit => Self::Commit.plan().on(SlowFlush),
             Self::SlowCommit16 => Self::Commit16.plan().on(SlowFlush),
+            Self::SlowQcow2Commit => Self::Qcow2Commit.plan().on(SlowFlush),
             Self::SlowMix => Self::Mix.plan().on(SlowFlush),
             Self::SlowReadBesideCommits => Self::ReadBesideCommits.plan().on(SlowFlush),
             Self::SlowReadBesideVm => plan("reads beside a busy VM", Large, ColdRead, 1)
