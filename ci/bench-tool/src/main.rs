@@ -2,6 +2,7 @@
 
 mod builds;
 mod image_generator;
+mod install;
 mod loops;
 mod measure;
 mod measurement;
@@ -12,6 +13,7 @@ mod standin;
 mod standin_pve9;
 mod storage;
 mod throttle;
+mod waits;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -24,7 +26,7 @@ use measurement::Measurement;
 use programs::ProgramsUnderTest;
 use report::BenchReport;
 
-/// Measures builds, memory use and storage
+/// Measures builds, memory use, storage, and what users wait for
 #[derive(Debug, Parser)]
 #[command(name = "bench", version)]
 struct Cli {
@@ -33,9 +35,11 @@ struct Cli {
     work: PathBuf,
     /// The cias-builder to measure
     #[arg(long, default_value = "target/released/cias-builder")]
+    #[arg(default_value_if("unoptimised", "true", "target/bin/cias-builder"))]
     builder: PathBuf,
     /// The static cias-firstboot
     #[arg(long, default_value = "target/released/cias-firstboot")]
+    #[arg(default_value_if("unoptimised", "true", "target/bin/cias-firstboot"))]
     firstboot: PathBuf,
     /// Counted rounds of copy and build, and of storage, which has at most 3
     #[arg(long, default_value_t = 9)]
@@ -43,6 +47,9 @@ struct Cli {
     /// Measure these parts only
     #[arg(long, value_enum, value_delimiter = ',')]
     only: Vec<BenchPart>,
+    /// As the first option of ci/bench: measure the programs of target/bin, which suffice for the waits
+    #[arg(long)]
+    unoptimised: bool,
     /// Print the results as JSON; they are also saved in bench.json next to the work directory
     #[arg(long)]
     json: bool,
@@ -51,6 +58,8 @@ struct Cli {
     write_docs: bool,
     #[command(flatten)]
     storage: storage::StorageOptions,
+    #[command(flatten)]
+    waits: waits::WaitOptions,
     #[command(subcommand)]
     command: Option<HiddenCommand>,
 }
@@ -86,7 +95,28 @@ enum BenchPart {
     Quick,
     /// The shipped MooseFS against Debian 13's MooseFS and Ceph
     Storage,
+    /// The wait for HA guests after a site's power cut
+    PowerCut,
+    /// The wait for the HA guests of a node that resets and returns
+    Reset,
+    /// The wait for 32 HA guests to leave a node
+    Emptying,
+    /// The fixed waits of a new cluster
+    Forming,
+    /// The fixed waits of an added server
+    Adding,
+    /// The CPU time of `cargo install`
+    Install,
 }
+
+/// The parts that the lab measures, with their names there and their goals in seconds.
+const WAITS: [(BenchPart, &str, f64); 5] = [
+    (BenchPart::PowerCut, "power-cut", 30.0),
+    (BenchPart::Reset, "reset", 30.0),
+    (BenchPart::Emptying, "emptying", 60.0),
+    (BenchPart::Forming, "forming", 40.0),
+    (BenchPart::Adding, "adding", 20.0),
+];
 
 fn main() -> ExitCode {
     let cli = Cli::parse();
@@ -123,12 +153,32 @@ fn run_benchmarks(cli: &Cli) -> Result<()> {
         report.lines.extend(lines);
     };
 
-    // MooseFS alone can be measured without a build of our own programs.
-    if cli.only != [BenchPart::Storage] {
+    // The other parts can be measured without a release build of our own programs.
+    let own_parts = [
+        BenchPart::Build,
+        BenchPart::Pve9,
+        BenchPart::Reflink,
+        BenchPart::Quick,
+    ];
+    if own_parts.into_iter().any(|part| cli.wants(part)) {
         measure_own_programs(cli, &work, &mut add)?;
     }
     if cli.wants(BenchPart::Storage) {
         add(storage::measure_storage(&work, &cli.storage, cli.rounds)?);
+    }
+    for (part, name, goal) in WAITS {
+        if cli.wants(part) {
+            add(waits::measure_wait(
+                name,
+                goal,
+                &cli.builder,
+                &cli.firstboot,
+                &cli.waits,
+            )?);
+        }
+    }
+    if cli.wants(BenchPart::Install) {
+        add(install::measure_install()?);
     }
     report
         .machine

@@ -1,13 +1,17 @@
 //! What a scenario is, and what it runs with.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use anyhow::{Context, Result};
+use cias_host::runner::{Command, HostRunner, Runner};
 use cias_platform::Platform;
 
 use crate::base::{self, BaseImage, BaseOptions, ImageVariant};
 use crate::site::ProgramsUnderTest;
+
+/// Where `ci/earlier` puts the programs of the last release.
+pub(crate) const EARLIER_RELEASE_DIR: &str = "target/lab/earlier";
 
 /// What a scenario runs with.
 #[derive(Clone)]
@@ -32,6 +36,29 @@ impl Lab {
             ImageVariant::Pve9 => Platform::Pve9,
             _ => Platform::Pve3,
         }
+    }
+
+    /// A lab whose servers are installed by the programs in `directory`, and their version.
+    pub(crate) fn of_earlier_release(&self, directory: &Path) -> Result<(Self, String)> {
+        let directory = std::path::absolute(directory)?;
+        let programs = ProgramsUnderTest {
+            builder: directory.join("cias-builder"),
+            firstboot: directory.join("cias-firstboot"),
+        };
+        let command = Command::new(programs.builder.display().to_string()).arg("--version");
+        let output = HostRunner::unrestricted().run(&command).with_context(|| {
+            let directory = directory.display();
+            format!("{directory} has no programs: run `ci/earlier`")
+        })?;
+        let version = output.stdout.split_whitespace().nth(1);
+        let version = version.context("the builder names no version")?;
+
+        let earlier = Self {
+            directory: self.directory.join(format!("release-{version}")),
+            programs,
+            ..self.clone()
+        };
+        Ok((earlier, version.to_owned()))
     }
 
     /// The same lab with another image, and its stand-ins.

@@ -13,6 +13,8 @@ pub mod exercise; // uses any throw-away cluster over ssh, as its administrator 
 
 pub mod nemesis; // random faults and commands on a rack
 
+pub mod waits; // times what users wait for, for `ci/bench`
+
 pub mod power_cuts; // seeded power cuts of a rack, under guests that write
 
 pub mod soak; // failovers under load, on a rack

@@ -124,6 +124,13 @@ enum Command {
         #[command(flatten)]
         program_args: ProgramArgs,
     },
+    /// Times what users of Proxmox VE 9 wait for, beside its baselines, and prints JSON for `ci/bench`
+    Waits {
+        #[command(flatten)]
+        options: lab::waits::WaitOptions,
+        #[command(flatten)]
+        program_args: ProgramArgs,
+    },
     /// Uses a throw-away cluster over ssh as its administrator would, and checks that its guests
     /// keep every confirmed block
     #[command(after_help = lab::exercise::HELP)]
@@ -269,6 +276,13 @@ fn run(cli: Cli) -> Result<()> {
             let lab = factory(program_args)?.rack_lab(pve9, slower)?;
             lab::nemesis::run(&lab, &options, &lab_options)
         }
+        Command::Waits {
+            options,
+            program_args,
+        } => lab::waits::run(
+            &factory(program_args)?.rack_lab(true, MAX_SLOWDOWN)?,
+            &options,
+        ),
         Command::Exercise(options) => lab::exercise::run(&options),
         Command::Ci(options) => lab::ci::run(&options, &cli.work),
     }

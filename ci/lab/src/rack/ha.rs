@@ -18,6 +18,12 @@ impl Rack<'_> {
         self.wait_on_each("rm -f /etc/pve-standins-speed && sync")
     }
 
+    /// Also gives it the real rounds of 10 s, for measurements.
+    pub(crate) fn use_real_ha_rounds(&self) -> Result<()> {
+        self.wait_on_each("touch /etc/pve-standins-real-rounds")?;
+        self.slow_ha_manager_down()
+    }
+
     /// Waits until the HA manager on this server runs the guest, and has armed its watchdog.
     pub(crate) fn wait_until_watchdog_armed(&self, index: usize, id: u32) -> Result<()> {
         self.wait_until_guest_protected(id)?;

@@ -10,20 +10,15 @@ use anyhow::{Context, Result, ensure};
 use cias_builder::payload::node_package::{self, InitFlavour};
 use cias_builder::payload::shipped::{MirrorArgs, ShippedPackage, obtain_packages};
 use cias_host::interrupt::Interrupt;
-use cias_host::runner::{Command, HostRunner, Runner};
 use cias_platform::Platform;
 use storage_lab::Pace;
 
 use super::repair::write_to_own_copy;
 use super::{assert_runs_on, storage_key};
-use crate::context::Lab;
+use crate::context::{EARLIER_RELEASE_DIR, Lab};
 use crate::net::LabNetwork;
 use crate::node_shell::{define_guest_command, set_copies_command};
 use crate::rack::{DiskWriters, GuestDisks, GuestTraces, NODE_NAMES, Rack};
-use crate::site::ProgramsUnderTest;
-
-/// Where `ci/earlier` puts the programs of the last release.
-const EARLIER_RELEASE_DIR: &str = "target/lab/earlier";
 
 const TODAYS_VERSION: &str = env!("CARGO_PKG_VERSION");
 
@@ -132,9 +127,7 @@ fn with_earlier_cluster(
     count: usize,
     upgrade: impl FnOnce(&Rack, &str) -> Result<()>,
 ) -> Result<()> {
-    let directory = std::path::absolute(EARLIER_RELEASE_DIR)?;
-    let version = earlier_version(&directory)?;
-    let earlier_lab = earlier_lab(lab, &directory, &version);
+    let (earlier_lab, version) = lab.of_earlier_release(Path::new(EARLIER_RELEASE_DIR))?;
     let package = todays_package(lab)?;
     let (_, moosefs) = obtain_packages(
         &[ShippedPackage::MooseFs],
@@ -176,29 +169,6 @@ fn with_earlier_cluster(
         rack.note(&format!("the media of {version} have added a server"));
     }
     Ok(())
-}
-
-fn earlier_version(directory: &Path) -> Result<String> {
-    let command = Command::new(directory.join("cias-builder").display().to_string());
-    let output = HostRunner::unrestricted()
-        .run(&command.arg("--version"))
-        .with_context(|| {
-            let directory = directory.display();
-            format!("{directory} has no programs: run `ci/earlier`")
-        })?;
-    let version = output.stdout.split_whitespace().nth(1);
-    Ok(version.context("the builder names no version")?.to_owned())
-}
-
-/// A lab whose servers are installed by the programs in `directory`.
-fn earlier_lab(lab: &Lab, directory: &Path, version: &str) -> Lab {
-    let mut earlier = lab.clone();
-    earlier.directory.push(format!("release-{version}"));
-    earlier.programs = ProgramsUnderTest {
-        builder: directory.join("cias-builder"),
-        firstboot: directory.join("cias-firstboot"),
-    };
-    earlier
 }
 
 fn todays_package(lab: &Lab) -> Result<Vec<u8>> {
