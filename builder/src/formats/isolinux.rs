@@ -20,7 +20,7 @@ pub(crate) const REINSTALL_ARG: &str = "cias.reinstall";
 /// Makes the installation unattended.
 pub(crate) const UNATTENDED_ARG: &str = "cias.auto";
 /// How long a person has to choose another label, in tenths of a second.
-const TIMEOUT_TENTHS: u32 = 100;
+pub(crate) const TIMEOUT_TENTHS: u32 = 30;
 /// Settings of the stock file that would override ours wherever they are.
 const OVERRIDING_KEYWORDS: [&str; 6] = [
     "default",
@@ -245,14 +245,14 @@ fn sets_any_of(line: &str, keywords: &[&str]) -> bool {
 
 /// The text above the prompt: what happens automatically, when, and how to stop it. The text has
 /// the same length for every site.
-pub(crate) fn boot_notice(stock_text: &str, site: &str) -> String {
+pub(crate) fn boot_notice(stock_text: &str, site: &str, timeout_tenths: u32) -> String {
     format!(
         "\r\nCIAS, site {site:MAX_SITE_NAME$}\r\n\
          In {} seconds this server INSTALLS ITSELF WITHOUT A QUESTION;\r\n\
          if this medium installed it before, its own system starts instead.\r\n\
          Any key stops the clock. Then type: {DEFAULT_LABEL} to go on, {REINSTALL_LABEL} to install\r\n\
          once more (ALL DATA IS LOST), or a label of the vendor's: {}\r\n\r\n",
-        TIMEOUT_TENTHS / 10,
+        timeout_tenths / 10,
         text::line(&parse(stock_text).label_names())
     )
 }
@@ -340,7 +340,7 @@ mod tests {
     #[test]
     fn the_notice_is_as_long_for_every_site() {
         let lengths = ["", "a", "DLLL-CIAS", "fifteen-letters"]
-            .map(|site| boot_notice(STOCK_MENU, site).len());
+            .map(|site| boot_notice(STOCK_MENU, site, TIMEOUT_TENTHS).len());
         assert!(
             lengths.iter().all(|length| *length == lengths[0]),
             "{lengths:?}"
@@ -406,10 +406,10 @@ mod tests {
         )
         .unwrap();
         assert!(
-            text.starts_with("default vesamenu.c32\nprompt 0\ntimeout 100\nontimeout cias\n"),
+            text.starts_with("default vesamenu.c32\nprompt 0\ntimeout 30\nontimeout cias\n"),
             "{text}"
         );
-        assert!(boot_notice(STOCK_MENU, "site X").contains("linux, debug"));
+        assert!(boot_notice(STOCK_MENU, "site X", TIMEOUT_TENTHS).contains("linux, debug"));
     }
 
     #[test]

@@ -33,6 +33,8 @@ pub enum BootScreen {
         path: String,
         /// The text of the stock boot menu, whose labels the notice lists.
         menu: String,
+        /// How long our menu waits, which depends on the release that built the image.
+        timeout_tenths: u32,
     },
     /// In the title of an entry of GRUB's menu.
     GrubEntry,
@@ -44,6 +46,7 @@ impl BootScreen {
         Ok(Self::IsolinuxNotice {
             path: boot.resolve(isolinux::NOTICE_FILE),
             menu: plan::read_menu(image, &boot.menu)?,
+            timeout_tenths: isolinux::TIMEOUT_TENTHS,
         })
     }
 
@@ -64,10 +67,16 @@ impl BootScreen {
             return Ok(None);
         }
 
-        let stock_menu = format!("{directory}{}{STOCK_SUFFIX}", plan::MENU_FILE);
+        let our_menu = format!("{directory}{}", plan::MENU_FILE);
+        let timeout_tenths =
+            isolinux::global_setting(&plan::read_menu(image, &our_menu)?, "timeout")
+                .and_then(|tenths| tenths.parse().ok())
+                .unwrap_or(isolinux::TIMEOUT_TENTHS);
+        let stock_menu = format!("{our_menu}{STOCK_SUFFIX}");
         Ok(Some(Self::IsolinuxNotice {
             path: format!("{directory}{}", isolinux::NOTICE_FILE),
             menu: plan::read_menu(image, &stock_menu)?,
+            timeout_tenths,
         }))
     }
 
@@ -101,7 +110,11 @@ impl BootScreen {
     fn files(&self, site: &str, build_id: &str, region: Vec<u8>) -> [AddedFile; 3] {
         let build = format!("set build={build_id}\n");
         let (screen_path, screen) = match self {
-            Self::IsolinuxNotice { path, menu } => (&**path, isolinux::boot_notice(menu, site)),
+            Self::IsolinuxNotice {
+                path,
+                menu,
+                timeout_tenths,
+            } => (&**path, isolinux::boot_notice(menu, site, *timeout_tenths)),
             Self::GrubEntry => {
                 let line = format!("set cias_site={}", grub_menu::quoted(site));
                 (SITE_NAME_PATH, format!("{line:SITE_NAME_FILE_BYTES$}\n"))

@@ -51,7 +51,7 @@ pub(crate) const GRUB_MODULES: [&str; 20] = [
     "sleep",
 ];
 /// Seconds in which a person can choose another entry.
-const MENU_TIMEOUT_SECONDS: u32 = 10;
+const MENU_TIMEOUT_SECONDS: u32 = 3;
 
 /// The path of a file that only this image has, whatever its site. The boot check finds the install
 /// media by it.

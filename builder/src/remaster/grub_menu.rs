@@ -18,7 +18,7 @@ pub(crate) const BOOT_CHECK_MODULES: [&str; 6] =
 /// The root file system of an installed server, as GRUB calls it.
 const ROOT_VOLUME: &str = "(lvm/pve-root)";
 /// Seconds in which a person can choose another entry.
-const MENU_TIMEOUT_SECONDS: u32 = 10;
+const MENU_TIMEOUT_SECONDS: u32 = 3;
 /// The kernel drops what follows its first 2047 bytes of arguments. This leaves enough of them for
 /// the kernel's path, the build id and [`REINSTALL_ARG`].
 const MAX_ARGS_BYTES: usize = 1900;

@@ -133,7 +133,7 @@ fn without_a_marker_the_default_installs_and_no_entry_has_a_word_that_would_be_i
 
     let again = format!("{install} proxmox-cias-reinstall");
     assert_eq!(server.boot(UEFI, Some(1)), [&again, INITRD_LINE]);
-    assert!(server.menu.ends_with("set timeout=10\n"), "{}", server.menu);
+    assert!(server.menu.ends_with("set timeout=3\n"), "{}", server.menu);
 }
 
 #[test]

@@ -20,9 +20,11 @@ pub(crate) fn vendor_label(lab: &Lab) -> Result<()> {
     let run = InstallRun::prepare(lab, "vendor-label", FOUNDER_SERIAL, |_| ())?;
     let mut guest = run.boot_image()?;
     guest.wait_for("boot: ", Duration::from_mins(2))?;
+    // The first key stops the menu's clock.
+    guest.send("linux")?;
     // isolinux shows message files on the screen only.
     wait_for_screen_text(&mut guest, "INSTALLS ITSELF WITHOUT A QUESTION")?;
-    guest.send("linux\r")?;
+    guest.send("\r")?;
     guest.wait_for(XINIT_STARTED, BOOT_TIMEOUT)?;
     ensure!(
         !guest.console().contains("cias: "),
