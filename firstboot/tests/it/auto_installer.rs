@@ -426,6 +426,24 @@ fn chunks_on_the_system_disk_are_erased_only_on_request_even_without_a_marker() 
         .assert_says(0, "It holds Proxmox VE and A PART OF THE SHARED STORAGE");
 }
 
+#[test]
+fn damaged_install_media_cost_no_disk_whether_the_countdown_or_their_check_ends_first() {
+    needs_root!();
+    for seconds in [0, 600] {
+        let server = BootedServer::new(512);
+        server.write("cdrom/cias/manifest.json", "damaged");
+        let before = server.machine.fingerprints();
+
+        let boot = server.boot_with(
+            &format!("proxmox-cias-auto proxmox-cias-countdown={seconds}"),
+            &[],
+        );
+        boot.assert_says(REFUSED, "is not what was built: no disk was touched");
+        assert!(!boot.console.contains("   1 s"), "{boot:#?}");
+        assert_eq!(server.machine.fingerprints(), before);
+    }
+}
+
 /// A server whose installer begins with the lines `start`.
 fn server_whose_installer_first_runs(start: &str) -> BootedServer {
     let server = BootedServer::new(512);

@@ -255,6 +255,7 @@ fn clear_system_disk(machine: &Machine) -> Option<DiskLock> {
             &mut console,
             &decision,
             &options,
+            None,
         ) {
             Err(error) if error.to_string().contains("can't be had") && Instant::now() < end => {}
             applied => return Some(applied.unwrap()),

@@ -230,8 +230,15 @@ fn a_server_without_a_nic_is_refused_before_anything_is_written() {
             nics,
             ..ServerFacts::default()
         };
-        let applied =
-            preinstall::apply(&system, &source, &facts, &mut console, &decision, &options);
+        let applied = preinstall::apply(
+            &system,
+            &source,
+            &facts,
+            &mut console,
+            &decision,
+            &options,
+            None,
+        );
         let error = applied.expect_err(wanted);
         assert_eq!(ErrorClass::of(&error), ErrorClass::Refused, "{error:#}");
         assert!(error.to_string().contains(wanted), "{error:#}");

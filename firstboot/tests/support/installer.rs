@@ -95,7 +95,15 @@ pub fn apply(machine: &Machine, terminals: &Path, decision: &InstallDecision) ->
     let source = machine.source();
     let options = options(machine);
     let mut console = Console::open(terminals, "");
-    preinstall::apply(&system, &source, &facts(), &mut console, decision, &options)?;
+    preinstall::apply(
+        &system,
+        &source,
+        &facts(),
+        &mut console,
+        decision,
+        &options,
+        None,
+    )?;
     Ok(())
 }
 

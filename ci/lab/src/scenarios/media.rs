@@ -10,6 +10,9 @@ use crate::site::FOUNDER_SERIAL;
 /// What the installer says last before it writes to the system's disk, the second one of the bus.
 const COUNTDOWN_LINE: &str = "Press any key to stop. Erasing /dev/vdb";
 
+/// What the installer says once it has read all of the install media, during its countdown.
+pub(super) const MEDIA_CHECKED: &str = "cias: the install media are intact";
+
 /// The installer's countdown, long enough that the server is off before it ends.
 const COUNTDOWN_SECS: i64 = 600;
 
@@ -25,9 +28,11 @@ pub(crate) fn media(lab: &Lab) -> Result<()> {
         BootMedia::Cd(&run.iso),
     ] {
         let mut guest = run.boot_media(boot_media)?;
-        guest
-            .wait_for(COUNTDOWN_LINE, BOOT_TIMEOUT)
-            .with_context(|| format!("starting from {boot_media:?}"))?;
+        for line in [COUNTDOWN_LINE, MEDIA_CHECKED] {
+            guest
+                .wait_for(line, BOOT_TIMEOUT)
+                .with_context(|| format!("starting from {boot_media:?}"))?;
+        }
         // The installer sees a USB drive or a hard disk among its disks, and must refuse it.
         let console = guest.console();
         let is_refused = console

@@ -3,6 +3,7 @@
 use anyhow::{Context, Result, ensure};
 use toml_edit::value;
 
+use super::media::MEDIA_CHECKED;
 use super::pve9_install::{MENU_SHOWN, NO_SYSTEM_FOUND, wait_for_installer};
 use crate::backends::qemu::guest::QemuGuest;
 use crate::backends::qemu::hardware::BootMedia;
@@ -59,7 +60,10 @@ fn media(lab: &Lab) -> Result<()> {
     ] {
         run.machine.modern_board = Some(ModernBoard::new(firmware, 512, &run.directory)?);
         boot_and_type(&run, media, keys)
-            .and_then(|mut guest| wait_for_installer(&mut guest, COUNTDOWN_LINE))
+            .and_then(|mut guest| {
+                wait_for_installer(&mut guest, COUNTDOWN_LINE)?;
+                wait_for_installer(&mut guest, MEDIA_CHECKED)
+            })
             .with_context(|| format!("starting from {media:?} under {firmware:?}"))?;
         eprintln!("lab: our installer started from {media:?} under {firmware:?}");
     }

@@ -118,21 +118,37 @@ impl Console {
 
     /// Counts down with `text` in front. Any key stops it with [`ErrorClass::Interrupted`].
     pub fn countdown(&mut self, text: &str, seconds: u16) -> Result<()> {
+        self.countdown_with(text, seconds, |_| Ok(()))
+    }
+
+    /// As [`Self::countdown`], and calls `each_second`, whose error also stops it.
+    pub fn countdown_with(
+        &mut self,
+        text: &str,
+        seconds: u16,
+        each_second: impl FnMut(&Self) -> Result<()>,
+    ) -> Result<()> {
         self.set_raw_mode(true);
         for terminal in &self.terminals {
             // Keys that were pressed before the countdown must not stop it.
             let _ = tcflush(&terminal.file, FlushArg::TCIFLUSH);
         }
 
-        let result = self.run_countdown(text, seconds);
+        let result = self.run_countdown(text, seconds, each_second);
 
         self.set_raw_mode(false);
         self.write("\n");
         result
     }
 
-    fn run_countdown(&mut self, text: &str, seconds: u16) -> Result<()> {
+    fn run_countdown(
+        &mut self,
+        text: &str,
+        seconds: u16,
+        mut each_second: impl FnMut(&Self) -> Result<()>,
+    ) -> Result<()> {
         for remaining in (1..=seconds).rev() {
+            each_second(self)?;
             self.write(&format!("\r{} {remaining:>3} s ", text::line(text)));
             if self.read_key(Duration::from_secs(1))?.is_some() {
                 return Err(ErrorClass::Interrupted

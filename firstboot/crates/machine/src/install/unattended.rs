@@ -15,11 +15,12 @@ use cias_host::outcome::ErrorClass;
 use cias_host::system::{Sysroot, System};
 use cias_host::{failpoint, files, logging, text};
 use cias_platform::{Platform, installer, programs};
-use cias_site::region::{self, RegionPayload};
+use cias_site::region;
 use nix::sys::reboot::{RebootMode, reboot};
 
 use super::preinstall::disk_lock::DiskLock;
-use super::preinstall::{PreinstallOptions, WORK_DIR, media_check};
+use super::preinstall::media_check::MediaCheck;
+use super::preinstall::{PreinstallOptions, WORK_DIR};
 use super::{auto_installer, kernel_cmdline, preinstall};
 use crate::facts::disks::DiskSource;
 use crate::facts::{ServerFacts, nic_rules};
@@ -71,28 +72,19 @@ pub fn preinstall(options: &PreinstallOptions) -> Result<Option<DiskLock>> {
 
     let mut console = open_console(&root);
     // A region from another path says nothing about these media.
-    if options.region == Path::new(region::REGION_PATH) {
-        verify_media(&root, &payload, &console)?;
-    }
+    let is_on_media = options.region == Path::new(region::REGION_PATH);
+    let media_check = is_on_media.then(|| MediaCheck::start(root, payload));
 
-    preinstall::apply(&system, &source, &facts, &mut console, &decision, options).map(Some)
-}
-
-/// Compares the install media, whose files are below `media`, with what was built.
-pub(super) fn verify_media(
-    media: &Sysroot,
-    payload: &RegionPayload,
-    console: &Console,
-) -> Result<()> {
-    let show_progress = |percent| {
-        console.progress(
-            "cias: comparing the install media with what was built",
-            percent,
-        );
-    };
-    let count = media_check::verify(media, payload, show_progress)?;
-    log::info!("install media: {count} files are as they were built");
-    Ok(())
+    preinstall::apply(
+        &system,
+        &source,
+        &facts,
+        &mut console,
+        &decision,
+        options,
+        media_check,
+    )
+    .map(Some)
 }
 
 fn takes_answer_file(root: &Sysroot) -> bool {

@@ -22,8 +22,9 @@ use environment::InstallerEnvironment;
 
 pub(crate) use self::environment::pinned_nic_name;
 use super::preinstall::disk_lock::DiskLock;
+use super::preinstall::media_check::MediaCheck;
 use super::preinstall::{self, KernelArgs, PreinstallOptions, WORK_DIR, preconditions};
-use super::unattended::{self, InstallProgress};
+use super::unattended::InstallProgress;
 use super::{installed_system, site_check};
 use crate::facts::disks::{Disk, DiskSource};
 use crate::facts::{ServerFacts, nic_rules};
@@ -157,10 +158,17 @@ fn prepare(
     report(InstallProgress::Chosen(&preinstall::join_paths(
         &decision.disks,
     )));
-    unattended::verify_media(&media_root(root), &payload, console)?;
+    let media_check = MediaCheck::start(media_root(root), payload);
     rehearsal::check_answer(system, console, &answer)?;
-    let lock =
-        preinstall::clear_after_countdown(system, source, &facts, console, &decision, &options)?;
+    let lock = preinstall::clear_after_countdown(
+        system,
+        source,
+        &facts,
+        console,
+        &decision,
+        &options,
+        Some(media_check),
+    )?;
     Ok(PreparedServer {
         disks: decision.disks,
         filesystem: site.install.filesystem,

@@ -13,8 +13,11 @@
 use std::collections::HashSet;
 use std::fs::File;
 use std::io::{self, Read};
+use std::sync::mpsc::{self, Receiver};
+use std::thread::JoinHandle;
 
 use anyhow::Result;
+use cias_host::console::Console;
 use cias_host::hex;
 use cias_host::outcome::ErrorClass;
 use cias_host::system::Sysroot;
@@ -58,6 +61,48 @@ struct StockFile {
 #[derive(Deserialize)]
 struct ReplacedFile {
     from: String,
+}
+
+/// [`verify`] in a thread, so that the countdown can run meanwhile.
+pub struct MediaCheck {
+    percents: Receiver<u64>,
+    thread: JoinHandle<Result<usize>>,
+}
+
+impl MediaCheck {
+    /// Begins to compare the install media, whose files are below `media`, with what was built.
+    pub fn start(media: Sysroot, payload: RegionPayload) -> Self {
+        let (sender, percents) = mpsc::channel();
+        let thread = std::thread::spawn(move || {
+            // Nobody receives once the installation was cancelled.
+            verify(&media, &payload, |percent| _ = sender.send(percent))
+        });
+        Self { percents, thread }
+    }
+
+    pub(super) fn is_finished(&self) -> bool {
+        self.thread.is_finished()
+    }
+
+    /// Shows the progress until the check has ended, and then its result.
+    pub(super) fn finish(self, console: &Console) -> Result<()> {
+        // The progress during the countdown is not shown afterwards.
+        self.percents.try_iter().for_each(drop);
+        for percent in &self.percents {
+            console.progress(
+                "cias: comparing the install media with what was built",
+                percent,
+            );
+        }
+
+        let count = self
+            .thread
+            .join()
+            .unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
+        log::info!("install media: {count} files are as they were built");
+        console.print("\ncias: the install media are intact");
+        Ok(())
+    }
 }
 
 /// Refuses install media on which a file differs from the manifest, and returns the number of files

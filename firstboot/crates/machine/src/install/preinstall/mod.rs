@@ -38,6 +38,7 @@ use content::DiskContent;
 use disk_lock::DiskLock;
 use disk_rules::DiskRules;
 use inspect::DiskInspection;
+use media_check::MediaCheck;
 
 use crate::facts::ServerFacts;
 use crate::facts::disks::{Disk, DiskSource};
@@ -290,14 +291,24 @@ pub fn apply(
     console: &mut Console,
     decision: &InstallDecision,
     options: &PreinstallOptions,
+    media_check: Option<MediaCheck>,
 ) -> Result<DiskLock> {
-    let lock = clear_after_countdown(system, source, facts, console, decision, options)?;
+    let lock = clear_after_countdown(
+        system,
+        source,
+        facts,
+        console,
+        decision,
+        options,
+        media_check,
+    )?;
     write_answers(&decision.answers, &options.answers)?;
     Ok(lock)
 }
 
-/// Counts down, decides again, and clears the disk if the decision is the same. The returned lock
-/// keeps other processes off the disks while Proxmox's installer works.
+/// Counts down, waits for the `media_check` to pass, decides again, and clears the disk if the
+/// decision is the same. The returned lock keeps other processes off the disks while Proxmox's
+/// installer works.
 pub fn clear_after_countdown(
     system: &System,
     source: &DiskSource,
@@ -305,6 +316,7 @@ pub fn clear_after_countdown(
     console: &mut Console,
     decision: &InstallDecision,
     options: &PreinstallOptions,
+    mut media_check: Option<MediaCheck>,
 ) -> Result<DiskLock> {
     preconditions::check_has_nic(facts)?;
 
@@ -318,13 +330,20 @@ pub fn clear_after_countdown(
         losses.join("\n"),
         decision.table.join("\n")
     ));
-    console.countdown(
+    console.countdown_with(
         &format!(
             "Press any key to stop. Erasing {} in",
             join_paths(&decision.disks)
         ),
         decision.countdown,
+        |console| match media_check.take_if(|check| check.is_finished()) {
+            Some(check) => check.finish(console),
+            None => Ok(()),
+        },
     )?;
+    if let Some(check) = media_check {
+        check.finish(console)?;
+    }
 
     let lock = DiskLock::acquire(&options.lock_path, disk_lock::DISK_LOCK_TIMEOUT)?;
     let now = decide_locked(
