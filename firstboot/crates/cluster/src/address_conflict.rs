@@ -13,10 +13,12 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result};
 use cias_election::founder::link::{EthernetLink, ReceiveOutcome};
 use cias_host::interfaces::{self, BRIDGE, LocalAddress};
+use cias_host::logging::record_if_failed;
 use cias_host::outcome::ErrorClass;
 use cias_host::runner::Command;
 use cias_host::system::{Sysroot, System};
-use cias_host::{files, text};
+use cias_host::{clock, files, text};
+use cias_platform::json_file::{JsonFile, Lenient};
 use cias_site::Site;
 use cias_state::runtime::RUN_DIR;
 use cias_state::step::{Step, StepFinding};
@@ -38,6 +40,13 @@ const QUICK_REPLY_TIMEOUT: Duration = Duration::from_millis(150);
 
 /// Has the last conflict for which `cias run` has refused to go on, since the boot.
 const LAST_CONFLICT_FILE: &str = "/run/cias/address-conflict";
+
+/// The address that this node has found free before it took it, and when, by [`clock::monotonic`].
+const FREE_ADDRESS: JsonFile<(Ipv4Addr, Duration), Lenient> =
+    JsonFile::local("/run/cias/free-address.json", 0o644);
+
+/// How long that result spares the node another probe. Proxmox's services start in between.
+const FREE_ADDRESS_LIFETIME: Duration = Duration::from_mins(1);
 
 /// A MAC address as it stands in a packet.
 type MacOctets = [u8; 6];
@@ -102,19 +111,44 @@ fn format_mac(mac: MacOctets) -> String {
     cias_host::mac::Mac(mac).to_string()
 }
 
-/// Checks whether another machine on the LAN of `interface` has `address`, and returns a message
-/// for the administrator if one has.
+enum ProbeResult {
+    Free,
+    /// With a message for the administrator.
+    Conflict(String),
+    /// The interface is gone or down.
+    NoLink,
+}
+
+/// Refuses an `address` that this node is about to take, if another machine has it.
+pub fn ensure_free(system: &System, site: &Site, interface: &str, address: Ipv4Addr) -> Result<()> {
+    match probe(system, site, interface, address)? {
+        ProbeResult::Free => {
+            // Without the record, the address is only probed once more.
+            record_if_failed(FREE_ADDRESS.write(&system.root, &(address, clock::monotonic())));
+            Ok(())
+        }
+        ProbeResult::Conflict(conflict) => refuse(&system.root, conflict),
+        ProbeResult::NoLink => Ok(()),
+    }
+}
+
+/// Has [`ensure_free`] just passed? If the link has changed since, the switch port may block again,
+/// and the steps that follow count on another probe to wait for it.
+fn was_just_found_free(root: &Sysroot, address: Ipv4Addr) -> bool {
+    FREE_ADDRESS.read(root).is_some_and(|(free, found_at)| {
+        free == address
+            && clock::since(found_at) < FREE_ADDRESS_LIFETIME
+            && port_delay::forwarding_deadline(root) <= clock::monotonic()
+    })
+}
+
+/// Checks whether another machine on the LAN of `interface` has `address`.
 ///
 /// A switch port may block at first, and then silence proves nothing. So silence counts only once
 /// another machine's packet has arrived, or once the forwarding delay must be over.
-pub fn find_conflict(
-    system: &System,
-    site: &Site,
-    interface: &str,
-    address: Ipv4Addr,
-) -> Result<Option<String>> {
+fn probe(system: &System, site: &Site, interface: &str, address: Ipv4Addr) -> Result<ProbeResult> {
     let Some(link) = EthernetLink::open_with_ethertype(interface, ETHERTYPE_ARP)? else {
-        return Ok(None);
+        return Ok(ProbeResult::NoLink);
     };
     let own_macs = own_mac_addresses()?;
 
@@ -151,7 +185,8 @@ pub fn find_conflict(
                         continue;
                     };
                     if claimant(&packet, address).is_some() {
-                        return Ok(Some(conflict_message(address, &format_mac(from), site)));
+                        let conflict = conflict_message(address, &format_mac(from), site);
+                        return Ok(ProbeResult::Conflict(conflict));
                     }
                     if !progress.is_forwarding {
                         saw_first_packet = true;
@@ -159,14 +194,11 @@ pub fn find_conflict(
                     }
                 }
                 ReceiveOutcome::Nothing => wait_for_packet(&link, remaining)?,
-                ReceiveOutcome::LinkLost => return Ok(None),
+                ReceiveOutcome::LinkLost => return Ok(ProbeResult::NoLink),
             }
         }
 
-        progress.count_probe(
-            saw_first_packet,
-            cias_host::clock::monotonic() >= forwards_at,
-        );
+        progress.count_probe(saw_first_packet, clock::monotonic() >= forwards_at);
         if !progress.is_forwarding && progress.probes_left == PROBE_COUNT && !has_logged_wait {
             has_logged_wait = true;
             log::info!(
@@ -175,11 +207,11 @@ pub fn find_conflict(
             );
         }
     }
-    Ok(None)
+    Ok(ProbeResult::Free)
 }
 
 /// The MAC address of another machine on the LAN of `interface` that answers for `address`. Unlike
-/// in [`find_conflict`], a machine that only probes for it does not count: nodes may probe at the
+/// in [`ensure_free`], a machine that only probes for it does not count: nodes may probe at the
 /// same time.
 pub fn find_holder(interface: &str, address: Ipv4Addr) -> Result<Option<String>> {
     Ok(find_holders(interface, &[address], REPLY_TIMEOUT)?.remove(&address))
@@ -292,7 +324,7 @@ fn conflict_message(address: Ipv4Addr, holder: &str, site: &Site) -> String {
 }
 
 /// Fails because of the `conflict`. All refusals share one exit code, so this one leaves a record.
-pub fn refuse<T>(root: &Sysroot, conflict: String) -> Result<T> {
+fn refuse<T>(root: &Sysroot, conflict: String) -> Result<T> {
     files::create_dir(&root.path(RUN_DIR), 0o755)?;
     let as_printed = text::lines(&conflict);
     files::write(&root.path(LAST_CONFLICT_FILE), as_printed, 0o644)?;
@@ -333,7 +365,13 @@ impl AddressConflictStep {
             let holder = find_holder_quickly(identity.address)?;
             return Ok(holder.map(|holder| conflict_message(identity.address, &holder, &self.site)));
         }
-        find_conflict(system, &self.site, BRIDGE, identity.address)
+        if was_just_found_free(&system.root, identity.address) {
+            return Ok(None);
+        }
+        match probe(system, &self.site, BRIDGE, identity.address)? {
+            ProbeResult::Conflict(conflict) => Ok(Some(conflict)),
+            ProbeResult::Free | ProbeResult::NoLink => Ok(None),
+        }
     }
 
     fn was_done(system: &System) -> Result<bool> {
@@ -404,7 +442,40 @@ pub fn announce(interface: &str, address: Ipv4Addr) -> Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use cias_host::testing::Tree;
+    use cias_state::runtime::RuntimeStatus;
+
     use super::*;
+
+    #[test]
+    fn a_probe_counts_again_only_for_its_address_while_it_is_fresh_and_the_port_forwards() {
+        let tree = Tree::from_text("/run/cias/\n");
+        let root = tree.root();
+        let (own, other) = (Ipv4Addr::new(10, 254, 0, 1), Ipv4Addr::new(10, 254, 0, 2));
+        let now = clock::monotonic();
+        let long_ago = now.saturating_sub(FREE_ADDRESS_LIFETIME);
+        assert!(!was_just_found_free(&root, own));
+
+        for (result, blocked_until, wanted) in [
+            ((own, now), Some(0), true),
+            ((other, now), Some(0), false),
+            ((own, long_ago), Some(0), false),
+            ((own, now), Some(now.as_secs() + 50), false),
+            ((own, now), None, false),
+        ] {
+            let agent = RuntimeStatus {
+                blocked_until,
+                ..RuntimeStatus::of_this_process()
+            };
+            agent.write(&root).unwrap();
+            FREE_ADDRESS.write(&root, &result).unwrap();
+            assert_eq!(
+                was_just_found_free(&root, own),
+                wanted,
+                "{result:?} {blocked_until:?}"
+            );
+        }
+    }
 
     #[test]
     fn whoever_has_the_address_or_is_about_to_take_it_is_found() {

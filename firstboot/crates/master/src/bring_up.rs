@@ -170,11 +170,8 @@ fn start_under_lock(system: &System, site: &Site, addresses: &[Ipv4Addr]) -> Res
             identity.address
         );
         // Checked before the address is up: a second holder would disturb the first one at once.
-        if let Ok(interface) = interfaces::lan_interface(&system.root)
-            && let Some(conflict) =
-                address_conflict::find_conflict(system, site, interface, identity.address)?
-        {
-            return address_conflict::refuse(&system.root, conflict);
+        if let Ok(interface) = interfaces::lan_interface(&system.root) {
+            address_conflict::ensure_free(system, site, interface, identity.address)?;
         }
 
         // The LAN's address comes last, because it shows that all of this is done.
