@@ -167,6 +167,13 @@ pub fn read(root: &Sysroot, hardware: &HardwareId) -> Result<AgentStateFile> {
     parse_and_validate(&bytes, hardware)
 }
 
+/// Has this server been the founder of a cluster only since its last boot?
+pub fn was_elected_in_this_boot(root: &Sysroot) -> bool {
+    let state = root.read_json::<AgentState>(AGENT_STATE_FILE);
+    let election_boot = state.and_then(|state| state.election_boot_id);
+    election_boot.is_some() && election_boot == crate::engine::current_boot_id(root)
+}
+
 fn parse_and_validate(bytes: &[u8], hardware: &HardwareId) -> Result<AgentStateFile> {
     #[derive(Deserialize)]
     struct SchemaHeader {

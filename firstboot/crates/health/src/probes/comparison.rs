@@ -8,6 +8,7 @@ use anyhow::Result;
 use cias_cluster::voting::view::ElectorView;
 use cias_host::clock;
 use cias_host::system::{Sysroot, System};
+use cias_state::agent;
 use cias_state::update::UpdateRecord;
 use cias_status_page::problem::{
     FindingKind, NO_MASTER_PROBLEM, NO_QUORUM_PROBLEM, Problem, UNREACHABLE_PROBLEM,
@@ -40,6 +41,7 @@ pub(super) struct Comparison {
     problems: Vec<Problem>,
     /// A node has come or gone since the `problems` were found.
     is_outdated: bool,
+    has_lost_node: bool,
 }
 
 impl Check for Comparison {
@@ -48,6 +50,7 @@ impl Check for Comparison {
         let view = ElectorView::read_fresh(root);
         let reachable = view.iter().flat_map(ElectorView::reachable);
         let heard = reachable.map(|(_, status)| status.name.clone()).collect();
+        self.has_lost_node |= !self.heard.is_subset(&heard);
         if heard != self.heard {
             self.heard = heard;
             self.due_at = clock::monotonic() + CALM_PERIOD;
@@ -65,6 +68,12 @@ impl Check for Comparison {
                     PAUSE_AFTER_PROBLEMS
                 };
             Reading::now(DoctorReading::default()).publish(root)?;
+        }
+        // A new cluster that has only grown is in no failover. A joining node's problems may pass by
+        // themselves, so only a clean result counts early, and the due comparison still follows.
+        let is_calm = self.problems.is_empty() && !self.has_lost_node;
+        if self.is_outdated && is_calm && agent::was_elected_in_this_boot(root) {
+            self.is_outdated = !compare(root, node, &[]).is_ok_and(|found| found.is_empty());
         }
         if self.is_outdated {
             let message = "the nodes are compared in a moment";
