@@ -1,9 +1,9 @@
-//! Embeds the static node program in `cias-builder`, which then needs no other file to build an
-//! ISO.
+//! Embeds the static node program in `cias-builder`, unless the builder is to find it in its own
+//! directory at run time.
 //!
-//! `CIAS_NODE_BINARY` may name one that is built already. Otherwise a release build runs an inner
-//! cargo build, because `cargo install` builds only one package for one target. A debug build
-//! embeds nothing, and looks for the node program at run time.
+//! `CIAS_NODE_BINARY` may name one that is built already. Without it, nothing is embedded in a debug
+//! build, or if this package's binary `cias-node-program` suits the nodes. Any other build runs an
+//! inner cargo build, which compiles the shared crates a second time.
 //!
 //! It also lists the man pages and the patches that the builder embeds.
 
@@ -11,6 +11,7 @@
 mod elf;
 
 use std::collections::BTreeSet;
+use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{env, fs};
@@ -89,7 +90,7 @@ fn embed_node_program() -> Result<(), String> {
     let out = PathBuf::from(cargo_var("OUT_DIR")?);
     let bytes = if let Some(path) = env::var_os(PREBUILT_VAR) {
         read_prebuilt(Path::new(&path))?
-    } else if cargo_var("PROFILE")? == "release" {
+    } else if cargo_var("PROFILE")? == "release" && !has_settings_for_nodes()? {
         let program = build_node_program(&out)?;
         read_checked(&program)?
     } else {
@@ -98,6 +99,21 @@ fn embed_node_program() -> Result<(), String> {
 
     let copy = out.join(NAME);
     fs::write(&copy, bytes).map_err(|error| format!("writing {}: {error}", copy.display()))
+}
+
+/// Whether this build has exactly the target and the flags of `.cargo/config.toml`, and the profile
+/// of `Cargo.toml`. `cargo install --git` does not read the first file. A user's own settings, such
+/// as `target-cpu=native`, are meant for the workstation.
+fn has_settings_for_nodes() -> Result<bool, String> {
+    Ok(cargo_var("TARGET")? == TARGET
+        && cargo_var("CARGO_ENCODED_RUSTFLAGS")? == "-C\x1frelocation-model=static"
+        && profile_overrides().next().is_none())
+}
+
+/// The names of the environment variables that change a profile.
+fn profile_overrides() -> impl Iterator<Item = OsString> {
+    let names = env::vars_os().map(|(name, _)| name);
+    names.filter(|name| name.to_string_lossy().starts_with("CARGO_PROFILE_"))
 }
 
 /// Reads the node program at `path`, and checks that it has the version of this package.
@@ -132,10 +148,8 @@ fn build_node_program(out_dir: &Path) -> Result<PathBuf, String> {
 
     let mut cargo = Command::new(cargo_var("CARGO")?);
     // The node program gets the profile of Cargo.toml, whatever the environment gives the builder.
-    for (name, _) in env::vars_os() {
-        if name.to_string_lossy().starts_with("CARGO_PROFILE_") {
-            cargo.env_remove(name);
-        }
+    for name in profile_overrides() {
+        cargo.env_remove(name);
     }
 
     let output = cargo

@@ -7,4 +7,5 @@
 
 mod agent;
 pub mod cli;
+pub mod entry;
 mod support;

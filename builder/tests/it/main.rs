@@ -20,6 +20,7 @@ mod maintainer_scripts;
 mod match_facts;
 mod mirror;
 mod mirror_bench;
+mod node_program;
 mod packages;
 #[path = "../../../firstboot/tests/support/program.rs"]
 mod program;

@@ -45,7 +45,7 @@ pub struct GatewayImageArgs {
     /// Print the result as JSON
     #[arg(long)]
     pub json: bool,
-    /// The static cias-firstboot [default: the one that this program holds]
+    /// The static cias-firstboot [default: the one that came with this program]
     #[arg(long, value_name = "PATH")]
     pub firstboot: Option<PathBuf>,
 }

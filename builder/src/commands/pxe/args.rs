@@ -26,7 +26,7 @@ pub struct PxeArgs {
     /// Print the result as JSON
     #[arg(long)]
     pub json: bool,
-    /// The static cias-firstboot, at most 64 MiB [default: the one that this program holds]
+    /// The static cias-firstboot, at most 64 MiB [default: the one that came with this program]
     #[arg(long, value_name = "PATH")]
     pub firstboot: Option<PathBuf>,
 }

@@ -8,11 +8,15 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use cias_host::outcome::ErrorClass;
+use cias_host::runner::{Command, HostRunner, Runner};
 use elf::{MAX_BYTES, NAME, TARGET};
 
 use crate::io::copy::read_at_most;
 
-/// The node program that `build.rs` embedded. Empty in a debug build.
+/// The name under which `cargo install` puts the node program beside the builder.
+const INSTALLED_NAME: &str = "cias-node-program";
+
+/// The node program that `build.rs` embedded. Empty if it is a file of its own.
 static EMBEDDED_NODE_PROGRAM: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/cias-firstboot"));
 
 /// Reads the node program at `given`, or else takes the embedded one. Without either, looks for it
@@ -48,14 +52,30 @@ pub(crate) fn load(given: Option<&Path>) -> Result<Cow<'static, [u8]>> {
     Ok(bytes.into())
 }
 
+/// The node program in this program's directory, which must be of the same version.
 fn find_near_builder() -> Result<PathBuf> {
     let own_path = std::env::current_exe().context("finding this program")?;
-    let path = own_path.with_file_name(NAME);
-    if !path.exists() {
-        return Err(ErrorClass::BadInput.error(format!(
-            "found no static {NAME} at {}; build it with `ci/build`, or give it with --firstboot",
-            path.display()
+    let refusal = |cause: String| {
+        ErrorClass::BadInput.error(format!(
+            "{cause}; `cargo install` makes cias-builder and {INSTALLED_NAME}, so keep them in one \
+             directory, or install both again"
+        ))
+    };
+    let paths = [INSTALLED_NAME, NAME].map(|name| own_path.with_file_name(name));
+    let Some(path) = paths.iter().find(|path| path.exists()) else {
+        return Err(refusal(format!("{} is missing", paths[0].display())));
+    };
+
+    let shown = path.display().to_string();
+    let reported = HostRunner::unrestricted()
+        .run(&Command::new(&shown).arg("--version"))
+        .map_err(|error| refusal(format!("{error:#}")))?;
+    let found = reported.stdout.trim();
+    let wanted = concat!("cias ", env!("CARGO_PKG_VERSION"));
+    if found != wanted {
+        return Err(refusal(format!(
+            "{shown}: found {found:?}, wanted {wanted:?}"
         )));
     }
-    Ok(path)
+    Ok(path.clone())
 }

@@ -60,6 +60,12 @@ const INSTALL_FROM_URL: &str = r#"
     rm -rf cias.git .cargo/git
 "#;
 
+/// Fails unless the builder takes the node program from the file that cargo has put beside it.
+const USES_SECOND_BINARY: &str = "\
+    cp .cargo/bin/cias-builder alone\n\
+    { ./alone node-program 2>&1 || true; } | grep 'cias-node-program is missing'\n\
+    rm alone\n";
+
 fn run(lab: &Lab) -> Result<()> {
     let directory = lab.directory.join("workstations");
     cache::remove(&directory)?;
@@ -72,7 +78,7 @@ fn run(lab: &Lab) -> Result<()> {
     builder_install::check_packages(&workstation)?;
 
     // The README's lines install a C compiler, so only this workstation shows what is missing.
-    install_with_cargo(lab, &directory, &workstation.home().join("cias-builder"))?;
+    install_with_cargo(lab, &directory, &workstation.home())?;
     builder_install::check_storage_compiled_once(&workstation, "/home/anna")?;
     check_build(&workstation, "/home/anna")?;
     cache::remove(&directory)
@@ -102,10 +108,10 @@ fn check_failover(lab: &Lab, directory: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Follows the README on Debian 12 and 13, and copies the builder of Debian 12 to `builder_copy`.
+/// Follows the README on Debian 12 and 13, and copies the programs of Debian 12 to `copies`.
 /// The clone moves on to Debian 13 with its compiled Rust code, which saves ten minutes. `MooseFS`
 /// and keepalived are compiled on both. On Debian 13, the user then also installs from a URL.
-fn install_with_cargo(lab: &Lab, directory: &Path, builder_copy: &Path) -> Result<()> {
+fn install_with_cargo(lab: &Lab, directory: &Path, copies: &Path) -> Result<()> {
     let clone = directory.join("clone");
     std::fs::create_dir_all(&clone).with_context(|| format!("making {}", clone.display()))?;
     run_script(CLONE_SCRIPT, &[&path_arg(&clone)])?;
@@ -120,11 +126,11 @@ fn install_with_cargo(lab: &Lab, directory: &Path, builder_copy: &Path) -> Resul
         eprintln!("lab: {}: passed on Debian {suite}", SCENARIO.name);
 
         if suite == "bookworm" {
-            std::fs::copy(
-                workstation.home().join(".cargo/bin/cias-builder"),
-                builder_copy,
-            )
-            .context("copying the builder that cargo has installed")?;
+            for name in ["cias-builder", "cias-node-program"] {
+                let installed = workstation.home().join(".cargo/bin").join(name);
+                std::fs::copy(installed, copies.join(name))
+                    .with_context(|| format!("copying the {name} that cargo has installed"))?;
+            }
         } else {
             install_from_url(&workstation, &clone).context("with `cargo install --git`")?;
         }
@@ -150,13 +156,16 @@ fn follow_readme(workstation: &Workstation, clone: &Path) -> Result<()> {
         "cd cias && cias-builder inspect --verify --site site.toml {ISO_NAME} && rm site.toml {ISO_NAME}"
     ))?;
     std::fs::rename(home.join("cias"), clone)?;
+    workstation
+        .run_as_user(USES_SECOND_BINARY)
+        .context("the builder has a node program of its own, so the crates were compiled twice")?;
 
     // The ISO in the home directory is that of Proxmox VE 3.2.
     check_build(workstation, "/home/anna/.cargo/bin")
 }
 
 /// `cargo install --git` compiles everything again, and reads neither the repository's
-/// `rust-toolchain.toml` nor its `.cargo/config.toml`.
+/// `rust-toolchain.toml` nor its `.cargo/config.toml`. So its builder embeds the node program.
 fn install_from_url(workstation: &Workstation, clone: &Path) -> Result<()> {
     let repository = workstation.home().join("cias.git");
     // The clone belongs to the workstation's user, so this machine's git would refuse to read it.
