@@ -24,7 +24,7 @@ use serde_json::{Value, to_value};
 
 use crate::acknowledged;
 use crate::examination::node_report::{Extent, NodeReport, ProbeRun};
-use crate::examination::{self, DoctorRequest, Examination, known_nodes, wire};
+use crate::examination::{self, DoctorRequest, Examination, examiner, known_nodes, wire};
 use crate::probes::{Pace, ProbedNode, STORAGE_ACCESS_PROBE};
 
 pub use self::acknowledge::{acknowledge, unacknowledge};
@@ -45,6 +45,7 @@ fn handle_request(system: &System, request: &DoctorRequest) -> Result<Value> {
             pace,
             tries_multicast,
             facts_only,
+            examiner,
             ..
         } => {
             let root = &system.root;
@@ -54,7 +55,13 @@ fn handle_request(system: &System, request: &DoctorRequest) -> Result<Value> {
                 (false, false) => Extent::Probes,
                 (false, true) => Extent::ProbesAndMulticast,
             };
-            to_value(NodeReport::examine_this_node(root, &site, *pace, extent)?)
+            let report = NodeReport::examine_this_node(root, &site, *pace, extent)?;
+            if let Some(name) = examiner
+                && let Err(error) = examiner::record(root, name)
+            {
+                log::debug!("this node goes on examining the others: {error:#}");
+            }
+            to_value(report)
         }
         DoctorRequest::Fix(fix) => {
             to_value(fix::apply(fix, system, &installed::load(&system.root)?)?)
@@ -101,7 +108,7 @@ pub fn serve_request(root: &Sysroot) -> Result<()> {
 /// Examines the cluster on behalf of the agent, which acts on the result. Multicast is not
 /// tested, because a join at that moment needs the same port.
 pub fn examine(root: &Sysroot, site: &Site) -> Result<Vec<Problem>> {
-    Ok(examination::examine(root, site, Pace::Patient, Extent::Probes)?.findings)
+    Ok(examination::examine(root, site, Pace::Patient, Extent::Probes, None)?.findings)
 }
 
 /// As [`examine`], with what is pending or acknowledged set apart.
@@ -110,7 +117,7 @@ pub fn diagnose(root: &Sysroot, site: &Site) -> Result<Diagnosis> {
 }
 
 fn examine_at_pace(root: &Sysroot, site: &Site, pace: Pace, extent: Extent) -> Result<Diagnosis> {
-    let Examination { nodes, findings } = examination::examine(root, site, pace, extent)?;
+    let Examination { nodes, findings } = examination::examine(root, site, pace, extent, None)?;
     let mut diagnosis = Diagnosis::default();
     diagnosis.add(root, pace, findings);
 

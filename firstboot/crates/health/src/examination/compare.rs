@@ -437,7 +437,7 @@ mod tests {
     use cias_platform::cluster::liveness::NotLive;
 
     use super::*;
-    use crate::probes::comparison::is_news;
+    use crate::probes::comparison::{has_other_examiner, is_news};
 
     /// A node from keywords: the state of its pmxcfs or `off`, and what else is odd about it.
     fn node_from_keywords((name, keywords): (&str, &str)) -> ExaminedNode {
@@ -627,6 +627,19 @@ mod tests {
             let is_no_quorum = |finding: &Problem| finding.kind == FindingKind::NoQuorum;
             assert!(found.iter().any(is_no_quorum), "{states}");
             assert_eq!(shown.iter().any(is_no_quorum), is_shown, "{states}");
+        }
+    }
+
+    #[test]
+    fn without_a_master_a_node_alerts_only_for_those_that_answer_and_hear_none() {
+        for (keywords, wanted) in [
+            ("quorate no-master", false),
+            ("quorate", true),
+            ("heard", true),
+        ] {
+            let nodes = [node_from_keywords(("b", keywords))];
+            let problem = Problem::of_node(FindingKind::Clock, "b", "");
+            assert_eq!(has_other_examiner(&problem, &nodes), wanted, "{keywords}");
         }
     }
 

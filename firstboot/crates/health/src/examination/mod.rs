@@ -2,6 +2,7 @@
 //! their reports. The doctor prints the result, and the Master's probe `comparison` tracks it.
 
 pub mod compare;
+pub(crate) mod examiner;
 mod guests;
 pub(crate) mod node_report;
 mod site_file;
@@ -41,6 +42,9 @@ pub(crate) enum DoctorRequest {
         #[serde(default)]
         revision: u32,
         facts_only: bool,
+        /// The node that asks, if it raises the alerts of this one while there is no Master.
+        #[serde(default)]
+        examiner: Option<String>,
     },
     Fix(Fix),
     Membership,
@@ -74,6 +78,7 @@ pub(crate) fn examine(
     site: &Site,
     pace: Pace,
     extent: Extent,
+    examiner: Option<String>,
 ) -> Result<Examination> {
     pause::ensure_not_paused(root)?;
     // The Master examines every few minutes, and those commands do not belong in the log.
@@ -103,6 +108,7 @@ pub(crate) fn examine(
         tries_multicast: responder.is_some(),
         revision: PROTOCOL_REVISION,
         facts_only,
+        examiner,
     };
     let nodes = parallel::parallel_map(&known_nodes(root)?, 128, |peer| {
         let report = if peer.name == me.name {

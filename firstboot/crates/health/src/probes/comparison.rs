@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::Result;
+use cias_cluster::peers;
 use cias_cluster::voting::view::ElectorView;
 use cias_host::clock;
 use cias_host::system::{Sysroot, System};
@@ -19,8 +20,8 @@ use cias_status_page::readings::{DoctorReading, Reading};
 use super::quorum::PmxcfsState;
 use super::{Check, Outcome, ProbedNode, members, pending};
 use crate::examination::compare::{ExaminedNode, PVE_VERSIONS_PROBLEM};
-use crate::examination::node_report::Extent;
-use crate::examination::{self, Examination};
+use crate::examination::node_report::{Extent, NodeReport};
+use crate::examination::{self, Examination, examiner};
 
 pub(super) const COMPARISON_PROBE: &str = "comparison";
 pub(super) const OWN_COMPARISON_PROBE: &str = "own-comparison";
@@ -33,8 +34,13 @@ const HEALTHY_PAUSE: Duration = Duration::from_mins(5);
 /// Just below the probe's confirmation time, so that a problem is seen again before it counts.
 const PAUSE_AFTER_PROBLEMS: Duration = Duration::from_secs(55);
 
+/// How long a node relies on another one's examination: a minute longer than [`HEALTHY_PAUSE`].
+const EXAMINER_TIMEOUT: Duration = Duration::from_mins(6);
+
 #[derive(Default)]
 pub(super) struct Comparison {
+    /// How many other nodes get one more [`CALM_PERIOD`] each to examine before this one does.
+    rank: u32,
     heard: BTreeSet<String>,
     /// A monotonic time.
     due_at: Duration,
@@ -53,7 +59,7 @@ impl Check for Comparison {
         self.has_lost_node |= !self.heard.is_subset(&heard);
         if heard != self.heard {
             self.heard = heard;
-            self.due_at = clock::monotonic() + CALM_PERIOD;
+            self.due_at = clock::monotonic() + CALM_PERIOD * (self.rank + 1);
             self.is_outdated = true;
         }
 
@@ -83,18 +89,37 @@ impl Check for Comparison {
     }
 }
 
-/// A node that hears no Master compares the nodes itself, and keeps its own problems.
+/// Without a Master, the reachable node whose name sorts first compares the nodes for all. It may be
+/// broken itself, so any node that is not examined in time takes over.
 #[derive(Default)]
 pub(super) struct WithoutMaster(Comparison);
 
 impl Check for WithoutMaster {
     fn run(&mut self, system: &System, node: &ProbedNode) -> Result<Outcome> {
-        if node.is_master || members::hears_master(&system.root) != Some(false) {
+        let root = &system.root;
+        if node.is_master || members::hears_master(root) != Some(false) {
             *self = Self::default();
             return Ok(Some(Vec::new()));
         }
+
+        let all = peers::all_or_warn(root);
+        let absent = members::absent_nodes(root, &all);
+        let mut earlier: Vec<String> = all.into_iter().map(|peer| peer.name).collect();
+        earlier.retain(|name| *name < node.identity.name && !absent.contains(name));
+        let is_examined =
+            examiner::recent(root, EXAMINER_TIMEOUT).is_some_and(|name| earlier.contains(&name));
+        // After a power cut all nodes are setting up, and none of them can raise the others' alerts.
+        let leaves_it_to_first = node.is_setting_up && !earlier.is_empty();
+        let is_in_maintenance = absent.contains(&node.identity.name);
+        if is_examined || leaves_it_to_first || is_in_maintenance {
+            *self = Self::default();
+            let message = "another node compares the nodes while there is no Master";
+            let problem = pending(OWN_COMPARISON_PROBE, message).with_cause(NO_MASTER_PROBLEM);
+            return Ok(Some(vec![problem]));
+        }
+
+        self.0.rank = u32::try_from(earlier.len())?;
         let mut problems = self.0.run(system, node)?.unwrap_or_default();
-        problems.retain(|it| it.node.is_empty() || it.node == node.identity.name);
         // Only a problem with this probe's name keeps its others from being called resolved.
         for problem in problems.iter_mut().filter(|it| it.id == COMPARISON_PROBE) {
             OWN_COMPARISON_PROBE.clone_into(&mut problem.id);
@@ -104,8 +129,15 @@ impl Check for WithoutMaster {
 }
 
 fn compare(root: &Sysroot, node: &ProbedNode, before: &[Problem]) -> Result<Vec<Problem>> {
-    let Examination { nodes, findings } =
-        examination::examine(root, &node.site, node.pace, Extent::Facts)?;
+    // While a node is setting up, its new problems stay pending, so no other node may rely on it.
+    let examiner = (!node.is_master && !node.is_setting_up).then(|| node.identity.name.clone());
+    let Examination {
+        nodes,
+        mut findings,
+    } = examination::examine(root, &node.site, node.pace, Extent::Facts, examiner)?;
+    if !node.is_master {
+        findings.retain(|it| it.node == node.identity.name || !has_other_examiner(it, &nodes));
+    }
 
     let mut problems: Vec<Problem> = Vec::new();
     for mut problem in findings.into_iter().filter(|it| is_news(it, &nodes)) {
@@ -136,6 +168,13 @@ fn compare(root: &Sysroot, node: &ProbedNode, before: &[Problem]) -> Result<Vec<
         }
     }
     Ok(problems)
+}
+
+/// Whether the problem's node is left to a Master that it hears, or to itself, as it sent no report.
+pub(crate) fn has_other_examiner(problem: &Problem, nodes: &[ExaminedNode]) -> bool {
+    let lacks_master = |report: &NodeReport| report.hears_master == Some(false);
+    let subject = nodes.iter().find(|it| it.peer.name == problem.node);
+    subject.is_some_and(|it| !it.report.as_ref().is_ok_and(lacks_master))
 }
 
 /// Whether the problem's node has raised its own alert about its `/etc/pve`.
