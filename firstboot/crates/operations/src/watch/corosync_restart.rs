@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use cias_cluster::enrol::JOIN_LOCK_FILE;
+use cias_cluster::peers;
 use cias_health::doctor;
 use cias_health::examination::compare;
 use cias_host::files;
@@ -32,6 +33,10 @@ const QUORUM_GRACE: Duration = Duration::from_secs(10);
 
 /// How long separate rings of corosync get to merge by themselves.
 const SPLIT_GRACE: Duration = Duration::from_mins(1);
+
+/// Each node without quorum logs in to all others. With this pause for each node beyond three, the
+/// rate of logins grows with the number of nodes, and not with its square.
+const PAUSE_PER_FURTHER_NODE: Duration = Duration::from_secs(4);
 
 /// The locks of all work that may stop corosync on purpose, or that changes who is a member.
 const CONFLICTING_LOCKS: [(&str, &str); 3] = [
@@ -150,6 +155,9 @@ pub(crate) fn regain_quorum(system: &System, site: &Site, backoff: &mut Backoff)
         return end_lasting_split(system, site, &me, backoff);
     }
     if !compare::needs_corosync_restart(&findings, &me) {
+        let further_nodes = u32::try_from(peers::all(root)?.len().saturating_sub(3))?;
+        let pause = PAUSE_PER_FURTHER_NODE * further_nodes;
+        liveness::wait_until(system.runner, pause, || pmxcfs::claims_writable(root))?;
         return Ok(());
     }
 
