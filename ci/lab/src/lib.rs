@@ -15,6 +15,8 @@ pub mod nemesis; // random faults and commands on a rack
 
 pub mod waits; // times what users wait for, for `ci/bench`
 
+pub mod many_nodes; // a cluster of the size that the README promises
+
 pub mod power_cuts; // seeded power cuts of a rack, under guests that write
 
 pub mod soak; // failovers under load, on a rack

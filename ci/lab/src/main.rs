@@ -57,8 +57,8 @@ enum Command {
         #[command(flatten)]
         program_args: ProgramArgs,
     },
-    /// Follows the README, installs a server from that ISO, forms a cluster of three, and has its
-    /// Master die
+    /// Follows the README, installs a server from that ISO, forms a cluster of three, and has a VM
+    /// outlive its node
     Run {
         /// Run on Proxmox VE 9
         #[arg(long)]
@@ -101,6 +101,20 @@ enum Command {
     PowerCuts {
         #[command(flatten)]
         options: lab::power_cuts::PowerCutOptions,
+        /// Run on Proxmox VE 9
+        #[arg(long)]
+        pve9: bool,
+        /// How many times slower than a quick machine this one is; deadlines grow by this factor
+        #[arg(long, default_value_t = 1.0)]
+        slower: f64,
+        #[command(flatten)]
+        program_args: ProgramArgs,
+    },
+    /// Forms a large cluster in containers that loses its Master and does a maintenance, and prints
+    /// the time of forming and the storage's pauses
+    ManyNodes {
+        #[command(flatten)]
+        options: lab::many_nodes::ManyNodesOptions,
         /// Run on Proxmox VE 9
         #[arg(long)]
         pve9: bool,
@@ -262,6 +276,12 @@ fn run(cli: Cli) -> Result<()> {
             slower,
             program_args,
         } => lab::power_cuts::run(&factory(program_args)?.rack_lab(pve9, slower)?, &options),
+        Command::ManyNodes {
+            options,
+            pve9,
+            slower,
+            program_args,
+        } => lab::many_nodes::run(&factory(program_args)?.rack_lab(pve9, slower)?, &options),
         Command::Nemesis { options, .. } if options.dry_run => {
             print!("{}", options.schedules());
             Ok(())

@@ -63,6 +63,7 @@ pub(super) const RELEASE_JOBS: &[&str] = &[
     "late-joiner",
     "medium-left-in",
     "mixed-nics",
+    "nine-nodes",
     "power-cut-install",
     "pve9-new-kernel",
     "pve9-pxe",
@@ -125,13 +126,17 @@ fn needs_released_programs(name: &str) -> bool {
     prefixes.iter().any(|prefix| name.starts_with(prefix)) && !exceptions.contains(&name)
 }
 
+fn with_released_programs(lab_command: &str) -> String {
+    format!(
+        "CARGO_BUILD_JOBS=1 ci/build released && {lab_command} --builder target/released/cias-builder \
+         --firstboot target/released/cias-firstboot"
+    )
+}
+
 fn scenario_job(name: &str) -> CiJob {
     let mut test = lab_command(&format!("test {name}"));
     if needs_released_programs(name) {
-        test = format!(
-            "CARGO_BUILD_JOBS=1 ci/build released && {test} --builder target/released/cias-builder \
-             --firstboot target/released/cias-firstboot"
-        );
+        test = with_released_programs(&test);
     }
     let command = match name {
         "upgrade" | "upgrade-alone" => format!("ci/earlier && {test}"),
@@ -202,6 +207,7 @@ fn check_jobs() -> Vec<CiJob> {
     );
     let iotests = with_packages("ci/storage-lab/iotests");
     let tour = "ci/in-memory \"$LAB\" run --pve9";
+    let nine_nodes = with_released_programs(&lab_command("many-nodes --nodes 9 --pve9"));
     let demo = CiJob::new("demo", WholeMachine, "ci/demo");
     // These rounds limit the writers' pauses, which other jobs would lengthen.
     let timed = CiJob::new(
@@ -219,6 +225,7 @@ fn check_jobs() -> Vec<CiJob> {
         CiJob::new("iotests", Soak, &iotests),
         CiJob::new("released", WholeMachine, "ci/check-release"),
         CiJob::new("tour@9", OneProcessor, tour),
+        CiJob::new("nine-nodes@9", WholeMachine, &nine_nodes),
         on_pve9(&timed),
         timed,
         on_pve9(&demo),

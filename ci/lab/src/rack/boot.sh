@@ -3,7 +3,7 @@
 # two disks in the directory $1, and one port, which is plugged into the lab's network $3. The other arguments start its init.
 set -euo pipefail
 cd "$1"
-mac=52:54:00:cd:00:0$2
+mac=$(printf 52:54:00:cd:00:%02x "$2")
 ip link add bond0 address "$mac" type veth peer name "port$2" netns "$3"
 ip -n "$3" link set "port$2" master lan up
 system=$(losetup --show -f system) data=$(losetup --show -P -f data)

@@ -121,9 +121,20 @@ impl Rack<'_> {
     ///
     /// The disks are named as Proxmox VE names them: `vm-ID-disk-1.raw` on each storage.
     pub(crate) fn create_guest(&self, index: usize, id: u32, disks: GuestDisks) -> Result<()> {
+        self.create_named_guest(index, id, &format!("guest-{id}"), disks)
+    }
+
+    /// Like [`Self::create_guest`], with this name.
+    pub(crate) fn create_named_guest(
+        &self,
+        index: usize,
+        id: u32,
+        name: &str,
+        disks: GuestDisks,
+    ) -> Result<()> {
         let [_, _, high, low] = id.to_be_bytes();
         let mut config = vec![
-            format!("name: guest-{id}"),
+            format!("name: {name}"),
             "memory: 32".to_owned(),
             "onboot: 1".to_owned(),
             format!("net0: virtio=52:54:00:CE:{high:02X}:{low:02X},bridge=vmbr0"),
@@ -199,5 +210,19 @@ impl Rack<'_> {
             );
             Ok(())
         })
+    }
+
+    /// Waits until such a guest writes on another server than `former`, and returns that one's index.
+    pub(crate) fn wait_for_guest_elsewhere(&self, former: usize, id: u32) -> Result<usize> {
+        let host = self.retry(|| {
+            (0..self.servers.len())
+                .filter(|index| *index != former)
+                .find(|index| self.blocks_written(*index, id).is_ok_and(|count| count > 0))
+                .with_context(|| {
+                    format!("guest {id} has not written on another server than {former}")
+                })
+        })?;
+        self.wait_for_guest_writes(host, id)?;
+        Ok(host)
     }
 }

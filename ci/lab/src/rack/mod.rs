@@ -25,6 +25,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
+use cias_election::master::voter_set::MAX_VOTERS;
 use cias_host::runner::Command;
 use cias_platform::Platform;
 use toml_edit::{DocumentMut, value};
@@ -341,12 +342,13 @@ impl<'n> Rack<'n> {
         }
     }
 
-    /// Waits until the servers that are on are a cluster of so many, in which all vote and know
-    /// each other's keys.
+    /// Waits until the servers that are on are a cluster of so many, in which all vote that may,
+    /// and know each other's keys.
     pub(crate) fn wait_until_joined(&self, count: usize) -> Result<()> {
         self.wait_until_done()?;
         let votes = if self.has_votes() {
-            format!("is the Master.*; {count} of {count} voter")
+            let voters = count.min(MAX_VOTERS);
+            format!("is the Master.*; {voters} of {voters} voter")
         } else {
             "the founder is the Master".to_owned()
         };
