@@ -8,14 +8,16 @@ use cias_platform::Platform;
 use toml_edit::{DocumentMut, value};
 
 use crate::context::Lab;
-use crate::harness::cluster::CLUSTER_NAME;
-use crate::net::{LAB_ADDRESS, LabNetwork};
+use crate::net::LabNetwork;
 use crate::rack::{self, Rack};
 use crate::shell_blocks;
 use crate::site::{self, LabSite, ROOT_PASSWORD};
 
 /// The ISO that the README's commands make.
 pub(crate) const ISO_NAME: &str = "cluster.iso";
+
+/// The quickstart's router, which the lab stands in for.
+const ROUTER: &str = "192.168.1.1";
 
 /// Writes a file on the shared storage, and fails unless its chunk has two copies.
 const WRITE_FILE: &str = "rm -f /mnt/mfs/a/kept; seq 99999 | dd of=/mnt/mfs/a/kept conv=fsync && mfsfileinfo /mnt/mfs/a/kept | grep 'copy 2'";
@@ -35,16 +37,19 @@ pub(crate) fn quick_start_commands() -> Result<String> {
     Ok(block.text)
 }
 
-/// The user names the lab's network and cluster, and takes every other default.
+/// The user gives the quickstart's answers, and takes every other default.
 pub(crate) fn answer_prompt(screen: &str) -> Option<String> {
     if screen.contains("The servers' gateway") && screen.ends_with(": ") {
-        return Some(format!("{LAB_ADDRESS}/8"));
+        return Some(format!("{ROUTER}/24"));
+    }
+    if screen.contains("The servers' addresses") && screen.ends_with(": ") {
+        return Some("192.168.1.11..192.168.1.19".to_owned());
     }
     let answers = [
         ("password for all nodes: ", ROOT_PASSWORD),
         ("Once more: ", ROOT_PASSWORD),
         ("mail address: ", "admin@example.com"),
-        ("change later [cluster]: ", CLUSTER_NAME),
+        ("change later [cluster]: ", "home"),
         ("(yes/no) ", "yes"),
         ("]: ", ""),
     ];
@@ -54,7 +59,7 @@ pub(crate) fn answer_prompt(screen: &str) -> Option<String> {
         .map(|(_, typed)| (*typed).to_owned())
 }
 
-/// Forms a cluster of three from the ISO and the site file in `directory`.
+/// Forms the quickstart's cluster of three from the ISO and the site file in `directory`.
 pub(crate) fn form_cluster<'n>(
     lab: &'n Lab,
     net: &'n LabNetwork,
@@ -69,6 +74,7 @@ pub(crate) fn form_cluster<'n>(
     site["notify"]["relay"] = value(rack::MAIL_RELAY);
 
     let mut rack = Rack::with_site(lab, net, name, directory.to_owned(), site)?;
+    rack.change_lab_address("add", ROUTER)?;
     for _ in 0..3 {
         rack.add_server()?.power_on()?;
     }
@@ -78,9 +84,20 @@ pub(crate) fn form_cluster<'n>(
         Platform::Pve9 => "dpkg-query --show cias-moosefs keepalived",
     })?;
     rack.wait_for_mail(&["was created"])?;
-    rack.wait_on_each(IS_GREEN)?;
-    rack.note("a green cluster of 3");
     Ok(rack)
+}
+
+/// Waits until the status of each node is the quickstart's.
+pub(crate) fn wait_until_green(rack: &Rack) -> Result<()> {
+    rack.wait_on_each(IS_GREEN)?;
+    let rows = [
+        "pve1  192.168.1.11",
+        "pve2  192.168.1.12",
+        "pve3  192.168.1.13",
+    ];
+    rack.servers[0].run_expecting("cias status", 0, &rows)?;
+    rack.note("a green cluster of 3");
+    Ok(())
 }
 
 /// Writes a file on the shared storage, and waits until any node could take over. Returns the

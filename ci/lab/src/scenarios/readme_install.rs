@@ -103,6 +103,7 @@ fn make_iso_with_package(workstation: &Workstation, directory: &Path) -> Result<
 fn check_failover(lab: &Lab, directory: &Path) -> Result<()> {
     let net = LabNetwork::new()?;
     let rack = readme::form_cluster(lab, &net, SCENARIO.name, directory)?;
+    readme::wait_until_green(&rack)?;
     let master = readme::prepare_failover(&rack)?;
     readme::kill_master(&rack, master)?;
     Ok(())
