@@ -1,8 +1,10 @@
 //! What the stand-ins for Proxmox's Perl programs share in their use of /etc/pve
 //! (docs/dev/facts.md 15).
 
+use std::fs::{File, FileTimes};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
+use std::time::SystemTime;
 
 use anyhow::{Result, anyhow};
 
@@ -46,6 +48,11 @@ pub fn require_quorum(host: &Host) -> Result<()> {
     } else {
         Err(die(2, NO_QUORUM_MESSAGE))
     }
+}
+
+/// Perl's `utime`, with which a lock is renewed. The time 0 asks for its removal if it has expired.
+pub fn set_time(path: &Path, time: SystemTime) -> std::io::Result<()> {
+    File::open(path)?.set_times(FileTimes::new().set_accessed(time).set_modified(time))
 }
 
 /// Replaces a file by renaming a temporary file over it.

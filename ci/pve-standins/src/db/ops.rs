@@ -180,6 +180,11 @@ impl FileTree {
         let version = self.version + 1;
         // The root's time is that of the last write.
         if let Some(entry) = self.entries.get_mut(&inode) {
+            // Only the node that has taken a lock may renew it, and never with an earlier time.
+            let is_lock = entry.is_directory() && split_path(path).0 == LOCK_DIRECTORY;
+            if is_lock && (entry.writer != stamp.writer || time < entry.mtime) {
+                return Err(Errno::EACCES);
+            }
             entry.version = version;
             entry.writer = stamp.writer;
             entry.mtime = time;

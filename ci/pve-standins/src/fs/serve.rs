@@ -97,11 +97,17 @@ impl Filesystem for ClusterFs {
             uid,
             gid,
             size,
+            atime,
             mtime,
             ..
         } = changes;
         if mode.is_some() || uid.is_some() || gid.is_some() {
             return answer_attributes(reply, self.set_permissions(ino, mode, uid, gid));
+        }
+
+        // libfuse 2 passes times on only if it gets both, and otherwise reports success.
+        if size.is_none() && (atime.is_none() || mtime.is_none()) {
+            return answer_attributes(reply, self.attributes(ino));
         }
 
         let op = self

@@ -7,6 +7,8 @@ use std::net::SocketAddr;
 use std::sync::PoisonError;
 use std::time::{Duration, Instant};
 
+use nix::errno::Errno;
+
 use super::message::{ChangeId, Envelope, GroupReply, GroupRequest, OrderedChange, Snapshot};
 use super::view::MembershipView;
 use super::{MAX_RECENT_CHANGES, REPLICATION_TIMEOUT, ReplicationGroup};
@@ -65,7 +67,7 @@ impl ReplicationGroup {
                     return Some(0);
                 }
                 if self.is_premature_unlock(&state, op) {
-                    return Some(0);
+                    return Some(Errno::EACCES as i32);
                 }
                 (state.view.clone(), state.online.clone(), state.snapshot())
             };

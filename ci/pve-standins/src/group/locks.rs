@@ -14,8 +14,8 @@ pub const LOCK_LIFETIME: Duration = Duration::from_mins(2);
 pub struct LockTimers(BTreeMap<String, LockAge>);
 
 struct LockAge {
-    inode: u64,
-    mtime: u64,
+    /// Changes with each renewal, even with one that keeps the lock's time.
+    version: u64,
     unchanged_since: Instant,
 }
 
@@ -31,16 +31,15 @@ impl LockTimers {
             let Some(entry) = tree.entry(inode) else {
                 continue;
             };
-            let mtime = entry.mtime;
+            let version = entry.version;
             let unchanged_since = match previous.get(name) {
-                Some(old) if old.inode == inode && old.mtime == mtime => old.unchanged_since,
+                Some(old) if old.version == version => old.unchanged_since,
                 _ => now,
             };
             self.0.insert(
                 name.to_owned(),
                 LockAge {
-                    inode,
-                    mtime,
+                    version,
                     unchanged_since,
                 },
             );
@@ -90,7 +89,7 @@ mod tests {
         );
 
         tree.apply(
-            &Operation::Touch("priv/lock/x".into(), 77),
+            &Operation::Touch("priv/lock/x".into(), 2),
             WriteStamp {
                 writer: 1,
                 time: 77,

@@ -233,7 +233,7 @@ impl ReplicationGroup {
     fn submit_standalone(&self, op: &Operation) -> Result<(), Errno> {
         let mut state = self.lock();
         if self.is_premature_unlock(&state, op) {
-            return Ok(());
+            return Err(Errno::EACCES);
         }
 
         let mut trial = state.tree.clone();
@@ -247,8 +247,7 @@ impl ReplicationGroup {
         self.commit(&mut state, trial)
     }
 
-    /// Whether `op` would remove a lock that has not expired. The lock then stays, without an
-    /// error.
+    /// Whether `op` would remove a lock that has not expired.
     fn is_premature_unlock(&self, state: &GroupState, op: &Operation) -> bool {
         let Operation::Unlock(path) = op else {
             return false;

@@ -24,8 +24,8 @@ pub fn try_take(host: &Host, name: &str) -> bool {
     if std::fs::create_dir(&lock).is_ok() {
         return true;
     }
-    // This fails without quorum, or if the lock has just been released.
-    let _ = std::fs::File::open(&lock).and_then(|lock| lock.set_modified(SystemTime::UNIX_EPOCH));
+    // This fails unless the lock has expired.
+    let _ = etc_pve::set_time(&lock, SystemTime::UNIX_EPOCH);
     false
 }
 

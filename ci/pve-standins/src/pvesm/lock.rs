@@ -5,7 +5,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Result, anyhow};
 
-use crate::etc_pve::{NO_QUORUM_MESSAGE, is_quorate};
+use crate::etc_pve::{NO_QUORUM_MESSAGE, is_quorate, set_time};
 use crate::failure::die;
 use crate::host::Host;
 
@@ -44,10 +44,8 @@ pub fn with_storage_lock(host: &Host, job: impl FnOnce() -> Result<()>) -> Resul
             let _ = std::fs::remove_dir(&lock);
             return Ok(Err(anyhow!("got lock request timeout")));
         }
-        // Setting the time to 0 asks pmxcfs to remove the lock if it has expired. This fails if the
-        // lock has just been released.
-        let _ =
-            std::fs::File::open(&lock).and_then(|file| file.set_modified(SystemTime::UNIX_EPOCH));
+        // Setting the time to 0 asks pmxcfs to remove the lock if it has expired. It fails otherwise.
+        let _ = set_time(&lock, SystemTime::UNIX_EPOCH);
         std::thread::sleep(Duration::from_secs(1));
     }
 

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use nix::libc::{EACCES, EEXIST, EFBIG, EINVAL, ENOSYS, ENOTEMPTY, EPERM};
 
-use crate::support::{PmxcfsNode, cluster_conf, errno, needs_fuse, wait_until};
+use crate::support::{PmxcfsNode, cluster_conf, errno, needs_fuse, set_times, wait_until};
 
 /// A standalone node with the directories of two nodes, as `pvecm updatecerts` makes them.
 fn standalone() -> PmxcfsNode {
@@ -180,20 +180,19 @@ fn an_expired_lock_can_be_taken_over() {
     needs_fuse!();
     let node = standalone();
     let lock = node.pve_path("priv/lock/file-storage_cfg");
-    let unlock =
-        || fs::File::open(&lock).and_then(|file| file.set_modified(SystemTime::UNIX_EPOCH));
+    let unlock = || set_times(&lock, SystemTime::UNIX_EPOCH);
     // The lock begins to age before `create_dir` returns.
     let start = Instant::now();
     fs::create_dir(&lock).unwrap();
     assert_eq!(errno(fs::create_dir(&lock)), Some(EEXIST));
 
-    unlock().unwrap();
+    let is_refused = errno(unlock()) == Some(EACCES);
     assert!(
-        lock.exists() || start.elapsed() > Duration::from_secs(1),
+        (is_refused && lock.exists()) || start.elapsed() > Duration::from_secs(1),
         "a young lock stays"
     );
     wait_until("the lock to expire", || {
-        unlock().is_err() || fs::create_dir(&lock).is_ok()
+        unlock().is_ok() && fs::create_dir(&lock).is_ok()
     });
     assert!(start.elapsed() > Duration::from_secs(1));
 }
@@ -231,12 +230,7 @@ fn without_quorum_all_writes_fail_and_reads_work() {
         ("rename", fs::rename(&user, node.pve_path("other"))),
         ("mkdir", fs::create_dir(node.pve_path("folder"))),
         ("rmdir", fs::remove_dir(node.pve_path("priv/lock"))),
-        (
-            "utime",
-            fs::File::open(&user)
-                .unwrap()
-                .set_modified(SystemTime::now()),
-        ),
+        ("utime", set_times(&user, SystemTime::now())),
     ] {
         assert_eq!(errno(result), Some(EACCES), "{what}");
     }

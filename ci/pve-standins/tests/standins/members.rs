@@ -4,11 +4,11 @@
 use std::fs;
 use std::sync::Barrier;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use nix::libc::{EACCES, EBUSY, EEXIST, EPERM};
 
-use crate::support::{PmxcfsNode, cluster_conf, errno, needs_fuse, wait_until};
+use crate::support::{PmxcfsNode, cluster_conf, errno, needs_fuse, set_times, wait_until};
 
 /// Nodes that all see each other and have the same database.
 fn cluster(count: u32) -> Vec<PmxcfsNode> {
@@ -175,6 +175,27 @@ fn exactly_one_node_gets_the_lock() {
             "{results:?}"
         );
     }
+}
+
+#[test]
+fn only_its_holder_renews_a_lock_but_any_node_removes_it() {
+    needs_fuse!();
+    let nodes = cluster(2);
+    let [other, own] = [0, 1].map(|index| nodes[index].pve_path("priv/lock/x"));
+    fs::create_dir_all(&own).unwrap();
+    let time = || own.metadata().unwrap().modified().unwrap();
+    let (taken_at, later) = (time(), SystemTime::now() + Duration::from_mins(1));
+
+    assert_eq!(errno(set_times(&other, later)), Some(EACCES));
+    for lock in [&other, &own] {
+        fs::File::open(lock).unwrap().set_modified(later).unwrap();
+        assert_eq!(time(), taken_at, "one time alone is ignored");
+    }
+
+    set_times(&own, taken_at).unwrap();
+    set_times(&own, later).unwrap();
+    assert_eq!(errno(set_times(&own, taken_at)), Some(EACCES));
+    fs::remove_dir(&other).unwrap();
 }
 
 #[test]

@@ -2,10 +2,10 @@
 //! test writes.
 
 use std::os::unix::fs::PermissionsExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicU8, Ordering};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 pub const STANDINS_PROGRAM: &str = env!("CARGO_BIN_EXE_pve-standins");
 /// How long a test waits for anything.
@@ -213,4 +213,10 @@ pub fn cluster_conf(count: u32) -> String {
 /// The error number of something that failed.
 pub fn errno<T>(result: std::io::Result<T>) -> Option<i32> {
     result.err().and_then(|error| error.raw_os_error())
+}
+
+/// Sets both times, as Perl's `utime` does.
+pub fn set_times(path: &Path, time: SystemTime) -> std::io::Result<()> {
+    let times = std::fs::FileTimes::new().set_accessed(time);
+    std::fs::File::open(path)?.set_times(times.set_modified(time))
 }

@@ -3,7 +3,7 @@
 //! Unlike the real one it never opens /dev/watchdog, whose 10 s a busy lab would miss. It resets the
 //! node itself.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io::{Read, Write};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::sync::{Mutex, PoisonError};
@@ -12,6 +12,7 @@ use std::time::{Duration, SystemTime};
 use anyhow::{Context, Result};
 
 use super::scaled;
+use crate::etc_pve;
 use crate::host::Host;
 use crate::pve9::lock;
 
@@ -91,8 +92,7 @@ impl GuardedLock {
     /// Takes or renews the lock, and feeds the watchdog if that worked.
     pub fn renew(&mut self, host: &Host) -> Result<()> {
         if self.is_held() {
-            File::open(lock::path(host, &self.name))
-                .and_then(|lock| lock.set_modified(SystemTime::now()))
+            etc_pve::set_time(&lock::path(host, &self.name), SystemTime::now())
                 .with_context(|| format!("lost lock '{}'", self.name))?;
         } else if lock::try_take(host, &self.name) {
             let watchdog = UnixStream::connect(host.path(SOCKET))
