@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::Result;
+use cias_guests::ha::stale_locks;
 use cias_health::{alerts, doctor};
 use cias_host::system::Sysroot;
 use cias_operations::departures::{leave, remove};
@@ -279,6 +280,9 @@ Examples:
     /// Delay the boot until it is known that this node was not removed; init runs it
     #[command(hide = true)]
     AwaitVerdict,
+    /// Release the HA locks that this node held before its boot; init runs it
+    #[command(hide = true)]
+    ReleaseHaLocks,
 }
 
 #[derive(Debug, Subcommand)]
@@ -510,6 +514,7 @@ pub(super) fn dispatch(root: &Sysroot, operation: OperationCommand) -> Result<()
         OperationCommand::SendAlerts => alerts::serve_request(root),
         OperationCommand::WriteProbe { dry_run } => write_probe::run(root, dry_run),
         OperationCommand::AwaitVerdict => rejoin::wait_for_membership_verdict(root),
+        OperationCommand::ReleaseHaLocks => stale_locks::run(root),
     }
 }
 

@@ -88,6 +88,7 @@ fn an_upgrade_restarts_nothing_and_starts_no_guest_again() {
 
     let calls = run(&tree, POSTINST, &["configure", "0.1.0"]);
     assert!(tree.root().exists("/run/cias/guests-started"));
+    assert!(tree.root().exists("/run/cias/ha-started"));
     let started = calls.strip_prefix("daemon-reload\n").unwrap();
     assert_eq!(started.lines().count(), 7, "{calls}");
     for call in started.lines() {

@@ -8,12 +8,13 @@
 mod probe;
 pub mod synthetic;
 
+use std::fs::{File, FileTimes};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
-use std::time::UNIX_EPOCH;
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use cias_host::failpoint;
 pub(crate) use cias_host::files::NO_QUORUM_MESSAGE;
 use cias_host::files::{classify_write_error, encode_lossless};
@@ -35,6 +36,12 @@ pub const MEMBERS_FILE: &str = "/etc/pve/.members";
 
 /// pmxcfs's report of which node owns which guest. Only [`synthetic::read`] may touch it.
 pub const GUEST_LIST_FILE: &str = "/etc/pve/.vmlist";
+
+/// Holds one directory for each cluster-wide lock that is taken.
+const LOCKS_DIR: &str = "/etc/pve/priv/lock";
+
+/// How long a renewal proves that a lock is this node's. The lock expires after two minutes.
+const RENEWAL_VALIDITY: Duration = Duration::from_secs(30);
 
 pub const STORAGE_CFG: &str = "/etc/pve/storage.cfg";
 
@@ -311,12 +318,12 @@ pub fn write_text(root: &Sysroot, file: &str, text: &str) -> Result<()> {
 /// Runs `work` under the cluster-wide lock that Proxmox VE calls `name`. While somebody else holds
 /// it, the error is [`ErrorClass::TryLater`].
 pub fn with_lock(root: &Sysroot, name: &str, work: impl FnOnce() -> Result<()>) -> Result<()> {
-    let locks = root.path(&path("priv/lock"));
+    let locks = root.path(LOCKS_DIR);
     let lock = locks.join(name);
     failpoint::hit(&format!("lock {name} before"));
     if let Err(error) = create_while_mounted(&locks).and_then(|()| std::fs::create_dir(&lock)) {
         // This time asks pmxcfs to drop a lock that is two minutes old. It refuses for a newer one.
-        let _ = std::fs::File::open(&lock).and_then(|held| held.set_modified(UNIX_EPOCH));
+        let _ = set_lock_time(&lock, UNIX_EPOCH);
         return Err(
             ErrorClass::TryLater.error(format!("taking the lock {}: {error}", lock.display()))
         );
@@ -328,6 +335,47 @@ pub fn with_lock(root: &Sysroot, name: &str, work: impl FnOnce() -> Result<()>) 
     released.with_context(|| format!("releasing the lock {}", lock.display()))?;
     failpoint::hit(&format!("lock {name} after"));
     Ok(())
+}
+
+/// Whether any node holds the lock `name`. Without quorum the answer may be old.
+pub fn is_locked(root: &Sysroot, name: &str) -> bool {
+    root.exists(&format!("{LOCKS_DIR}/{name}"))
+}
+
+/// Releases the lock `name` if this node has taken it, and returns whether it had.
+///
+/// pmxcfs lets any node remove a lock, but only its holder renew it (docs/dev/facts-pve-9.md 6.2).
+pub fn release_own_lock(root: &Sysroot, name: &str) -> Result<bool> {
+    let lock = root.path(LOCKS_DIR).join(name);
+    let context = || format!("releasing the lock {}", lock.display());
+    failpoint::hit(&format!("unlock {name} before"));
+
+    let began = Instant::now();
+    match renew_lock(&lock) {
+        Err(error)
+            if [ErrorKind::PermissionDenied, ErrorKind::NotFound].contains(&error.kind()) =>
+        {
+            return Ok(false);
+        }
+        renewed => renewed.with_context(context)?,
+    }
+    let is_still_ours = began.elapsed() < RENEWAL_VALIDITY;
+    ensure!(is_still_ours, "{}: pmxcfs answers too slowly", context());
+
+    std::fs::remove_dir(&lock).with_context(context)?;
+    failpoint::hit(&format!("unlock {name} after"));
+    Ok(true)
+}
+
+fn renew_lock(lock: &Path) -> io::Result<()> {
+    // pmxcfs refuses an earlier time than the lock's, and a power cut may have set the clock back.
+    let time = lock.metadata()?.modified()?.max(SystemTime::now());
+    set_lock_time(lock, time)
+}
+
+/// Unless both times are given, libfuse reports success without asking pmxcfs.
+fn set_lock_time(lock: &Path, time: SystemTime) -> io::Result<()> {
+    File::open(lock)?.set_times(FileTimes::new().set_accessed(time).set_modified(time))
 }
 
 /// Sends a change through the cluster that changes nothing: the removal of `directory`, which is

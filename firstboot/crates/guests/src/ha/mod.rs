@@ -5,4 +5,5 @@ pub mod ha_manager;
 pub mod ha_resources;
 pub mod placements;
 pub(crate) mod reset_mail;
+pub mod stale_locks;
 pub mod storage_outage;

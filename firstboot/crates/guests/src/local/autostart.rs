@@ -94,7 +94,7 @@ fn start_waiting_guests(system: &System, site: &Site) -> Result<StartAttempt> {
         state.is_unlocked = true;
     }
     state.record_due_guests(root, &guests)?;
-    if local::are_guests_being_started(root) {
+    if local::are_guests_being_started(system)? {
         return Err(ErrorClass::TryLater.error(
             "Proxmox VE is still starting this node's guests, one after the other: those that \
              it leaves are started after that",
@@ -261,7 +261,7 @@ impl Step for StartLocalGuests {
         let can_try = !self.has_tried.get()
             && is_autostart_pending(root)
             && pmxcfs::is_mounted(root)
-            && !local::are_guests_being_started(root);
+            && !local::are_guests_being_started(system)?;
         if !can_try {
             return Ok(StepFinding::done());
         }

@@ -57,15 +57,15 @@ mod tests {
              /etc/systemd/system/multi-user.target.wants/pvescheduler.service = x\n",
         );
         cias_platform::testing::mark_as_pve9(&tree.root());
-        for (scheduler, guests, wanted) in [
-            ("active", "active", ""),
-            ("inactive", "activating", ""),
-            ("inactive", "active", "warning stopped:pvescheduler"),
+        for (scheduler, job, wanted) in [
+            ("active", "", ""),
+            ("inactive", "97 pvescheduler.service start waiting", ""),
+            ("inactive", "", "warning stopped:pvescheduler"),
         ] {
             let fake = Pve9Fake::default()
                 .prints("systemctl is-active pveproxy", "inactive")
                 .prints("systemctl is-active pvescheduler", scheduler)
-                .prints("systemctl is-active pve-guests", guests);
+                .prints("systemctl list-jobs pvescheduler.service", job);
             assert_eq!(
                 summary(check(&fake.on(tree.root()), &example_node())),
                 wanted

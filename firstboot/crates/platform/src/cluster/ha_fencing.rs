@@ -41,6 +41,14 @@ const PMXCFS_TIMEOUT: Duration = Duration::from_secs(5);
 /// For messages: the command line that starts both daemons.
 pub const START_ADVICE: &str = "systemctl start pve-ha-crm pve-ha-lrm";
 
+/// The lock on pmxcfs that the deciding CRM holds.
+pub const MANAGER_LOCK: &str = "ha_manager_lock";
+
+/// The lock on pmxcfs that the LRM of `node` holds, or the CRM that has fenced that node.
+pub fn agent_lock(node: &str) -> String {
+    format!("ha_agent_{node}_lock")
+}
+
 /// The manager's decisions, relative to `/etc/pve`. They must not reach a new cluster, in which it
 /// would go on to fence a node, or to move a guest, for a reason that is gone.
 pub const DECISION_FILES: [&str; 2] = ["ha/manager_status", "ha/crm_commands"];
@@ -102,6 +110,19 @@ pub fn is_running(system: &System, daemon: HaDaemon) -> Result<bool> {
     let state = Command::new("systemctl").args(["is-active", daemon.service()]);
     let state = system.runner.output(&state)?.stdout;
     Ok(!["inactive", "failed"].contains(&state.trim()))
+}
+
+/// Whether a daemon runs or has left the watchdog armed, or a command waits for the start of one.
+pub fn is_in_demand(root: &Sysroot) -> bool {
+    let names_daemon = |word: &&str| {
+        let mut daemons = HaDaemon::STOP_ORDER.into_iter();
+        daemons.any(|daemon| word.contains(daemon.service()))
+    };
+    let is_daemon_or_start = |words: &[&str]| {
+        let has_verb = words.iter().any(|word| word.ends_with("start"));
+        words.first().is_some_and(names_daemon) || (has_verb && words.iter().any(names_daemon))
+    };
+    root.exists(WATCHDOG_ARMED_MARKER) || !root.find_processes(is_daemon_or_start).is_empty()
 }
 
 /// Whether the watchdog is armed on a node whose `/etc/pve` takes no writes. The LRM can then

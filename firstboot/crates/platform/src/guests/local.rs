@@ -12,9 +12,9 @@ use nix::unistd::Pid;
 
 use super::settings::GuestSettings;
 use super::{GuestKind, commands, ha};
-use crate::capabilities;
 use crate::pmxcfs::{self, STORAGE_CFG};
 use crate::storage::{self, MOOSEFS_MOUNT_POINT, Storage};
+use crate::{capabilities, init};
 
 /// How long `list` may take on a busy node.
 const LIST_TIMEOUT: Duration = Duration::from_mins(2);
@@ -145,13 +145,14 @@ pub fn vm_pid_file(id: u32) -> String {
     format!("{VM_PID_DIR}/{id}.pid")
 }
 
-/// Whether Proxmox VE is still starting guests. It may pause for minutes between two, and nobody
-/// else may start the next one meanwhile.
-pub fn are_guests_being_started(root: &Sysroot) -> bool {
+/// Whether Proxmox VE is starting guests, or about to. It may pause for minutes between two, and
+/// nobody else may start the next one meanwhile.
+pub fn are_guests_being_started(system: &System) -> Result<bool> {
+    let root = &system.root;
     // The word is in the command line of `pvesh` and in the title of its task.
-    !root
-        .find_processes(|words| words.iter().any(|word| word.contains(START_ALL_TASK)))
-        .is_empty()
+    let tasks = root.find_processes(|words| words.iter().any(|word| word.contains(START_ALL_TASK)));
+    let service = capabilities::of(root).guests_service;
+    Ok(!tasks.is_empty() || init::of(root).is_start_pending(system, service)?)
 }
 
 /// Whether Proxmox VE is stopping a guest, which may take minutes.

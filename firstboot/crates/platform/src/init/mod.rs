@@ -109,6 +109,9 @@ pub trait InitSystem: Sync {
     /// [`Self::failed_services`].
     fn is_daemon_stopped(&self, system: &System, service: &str) -> Result<bool>;
 
+    /// Whether init is starting a service, or will once those before it have started.
+    fn is_start_pending(&self, system: &System, service: &str) -> Result<bool>;
+
     /// The services whose start has begun and not ended.
     fn starting_services(&self, system: &System) -> Result<Vec<String>>;
 

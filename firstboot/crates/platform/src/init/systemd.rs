@@ -163,10 +163,16 @@ impl InitSystem for Systemd {
     }
 
     fn is_daemon_stopped(&self, system: &System, service: &str) -> Result<bool> {
-        if unit_state(system, service)? != "inactive" {
-            return Ok(false);
-        }
-        Ok(service != SCHEDULER_SERVICE || unit_state(system, GUESTS_SERVICE)? != "activating")
+        Ok(
+            unit_state(system, service)? == "inactive"
+                && !self.is_start_pending(system, service)?,
+        )
+    }
+
+    fn is_start_pending(&self, system: &System, service: &str) -> Result<bool> {
+        let command = systemctl("list-jobs", &format!("{service}.service")).arg("--no-legend");
+        let jobs = system.runner.output(&command)?.stdout;
+        Ok(jobs.split_whitespace().any(|word| word == "start"))
     }
 
     fn starting_services(&self, system: &System) -> Result<Vec<String>> {

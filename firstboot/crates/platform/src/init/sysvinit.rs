@@ -149,6 +149,11 @@ impl InitSystem for SysVInit {
         Ok(Vec::new())
     }
 
+    /// sysvinit has no queue.
+    fn is_start_pending(&self, _system: &System, _service: &str) -> Result<bool> {
+        Ok(false)
+    }
+
     fn is_daemon_stopped(&self, system: &System, service: &str) -> Result<bool> {
         let root = &system.root;
         // The two proxies keep their pid files in a directory of their user.

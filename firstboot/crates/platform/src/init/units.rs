@@ -15,11 +15,12 @@ macro_rules! unit {
 }
 
 /// Name and text of each of our units.
-pub(super) const OUR_UNITS: [(&str, &str); 10] = [
+pub(super) const OUR_UNITS: [(&str, &str); 11] = [
     unit!("cias-agent.service"),
     unit!("cias-elector.service"),
     unit!("cias-end-services.service"),
     unit!("cias-failover.service"),
+    unit!("cias-ha-locks.service"),
     unit!("cias-identity.service"),
     unit!("cias-provision.service"),
     unit!("cias-shutdown-notice.service"),
