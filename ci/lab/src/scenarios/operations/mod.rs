@@ -18,6 +18,7 @@ mod gateway_moves;
 mod guest_addresses;
 mod guides;
 mod guides_removal;
+mod ha_locks;
 mod ha_side_effects;
 mod hangups;
 mod hooks;
@@ -444,6 +445,12 @@ pub(crate) const ALL: &[Scenario] = &[
         hangups::run,
         "`cias switch` and `cias rotate` die halfway: priorities and keepalived come back, the page names the rest, and a dead Master has a successor"
     ),
+    Scenario {
+        name: "ha-locks",
+        description: "after a power cut of a node or of the site, HA guests start without waiting for old locks, and other nodes' locks stay",
+        image: ImageVariant::Pve9,
+        run: |lab| run_on_cluster(lab, "ha-locks", 3, ha_locks::run),
+    },
     Scenario {
         name: "ha-side-effects",
         description: "a start order takes a guest out of HA, a reset is mailed, the firewall has our rules, and a container's backup spares the system disk",
