@@ -290,9 +290,24 @@ mod tests {
     use cias_host::testing::Tree;
 
     use super::*;
-    use crate::programs::Fake;
+    use crate::programs::{Fake, Pve9Fake};
 
     const STORAGES: &str = "/etc/pve/storage.cfg = dir: a_mfs\\n\\tpath /mnt/mfs/a\\n\\ndir: disk\\n\\tpath /mnt/mfs2\n";
+
+    #[test]
+    fn guests_count_as_being_started_while_proxmoxs_unit_waits_for_its_turn() {
+        let tree = Tree::from_text("/proc/\n");
+        crate::testing::mark_as_pve9(&tree.root());
+        for (job, wanted) in [
+            ("105 pve-guests.service start waiting", true),
+            ("105 pve-guests.service stop running", false),
+            ("", false),
+        ] {
+            let fake = Pve9Fake::default().prints("systemctl list-jobs pve-guests.service", job);
+            let found = are_guests_being_started(&fake.on(tree.root())).unwrap();
+            assert_eq!(found, wanted, "{job}");
+        }
+    }
 
     fn read_guest(config: &str, kind: GuestKind) -> LocalGuest {
         let tree = Tree::from_text(&format!(
