@@ -60,12 +60,6 @@ impl Console {
         self.write(&format!("{}\n", text::lines(text)));
     }
 
-    /// Shows the progress of `what` in one line, which ends at 100 %.
-    pub fn progress(&self, what: &str, percent: u64) {
-        let end = if percent >= 100 { "\n" } else { "" };
-        self.write(&format!("\r{}: {percent}% {end}", text::line(what)));
-    }
-
     /// Adds the carriage returns that a terminal in raw mode does not add itself.
     fn write(&self, text: &str) {
         let text = text.replace('\n', "\r\n");
@@ -118,15 +112,16 @@ impl Console {
 
     /// Counts down with `text` in front. Any key stops it with [`ErrorClass::Interrupted`].
     pub fn countdown(&mut self, text: &str, seconds: u16) -> Result<()> {
-        self.countdown_with(text, seconds, |_| Ok(()))
+        self.countdown_with(text, seconds, |_| Ok(None))
     }
 
-    /// As [`Self::countdown`], and calls `each_second`, whose error also stops it.
+    /// As [`Self::countdown`], beside other work whose error also stops it. `work_left` describes
+    /// that work until it is done. If it outlasts the seconds, keys count until its end.
     pub fn countdown_with(
         &mut self,
         text: &str,
         seconds: u16,
-        each_second: impl FnMut(&Self) -> Result<()>,
+        work_left: impl FnMut(&Self) -> Result<Option<String>>,
     ) -> Result<()> {
         self.set_raw_mode(true);
         for terminal in &self.terminals {
@@ -134,7 +129,7 @@ impl Console {
             let _ = tcflush(&terminal.file, FlushArg::TCIFLUSH);
         }
 
-        let result = self.run_countdown(text, seconds, each_second);
+        let result = self.run_countdown(text, seconds, work_left);
 
         self.set_raw_mode(false);
         self.write("\n");
@@ -145,15 +140,27 @@ impl Console {
         &mut self,
         text: &str,
         seconds: u16,
-        mut each_second: impl FnMut(&Self) -> Result<()>,
+        mut work_left: impl FnMut(&Self) -> Result<Option<String>>,
     ) -> Result<()> {
         for remaining in (1..=seconds).rev() {
-            each_second(self)?;
+            work_left(self)?;
             self.write(&format!("\r{} {remaining:>3} s ", text::line(text)));
-            if self.read_key(Duration::from_secs(1))?.is_some() {
-                return Err(ErrorClass::Interrupted
-                    .error("a key was pressed during the countdown: nothing was written"));
-            }
+            self.fail_at_key(Duration::from_secs(1))?;
+        }
+
+        let mut line_start = "\n";
+        while let Some(work) = work_left(self)? {
+            self.write(&format!("{line_start}{} ", text::line(&work)));
+            line_start = "\r";
+            self.fail_at_key(Duration::from_millis(500))?;
+        }
+        Ok(())
+    }
+
+    fn fail_at_key(&mut self, timeout: Duration) -> Result<()> {
+        if self.read_key(timeout)?.is_some() {
+            return Err(ErrorClass::Interrupted
+                .error("a key was pressed during the countdown: nothing was written"));
         }
         Ok(())
     }
@@ -257,6 +264,16 @@ mod tests {
         let waiting = std::thread::spawn(move || console.countdown("erasing /dev/sdx in", 60));
         assert!(read_output(&master).contains("erasing /dev/sdx in  60 s"));
         nix::unistd::write(&presser, b"\x03").unwrap();
+        assert_fails(waiting.join().unwrap(), ErrorClass::Interrupted, "");
+    }
+
+    #[test]
+    fn a_key_stops_a_countdown_that_waits_for_other_work() {
+        let (master, mut console) = pty_console();
+        let work_left = |_: &Console| Ok(Some("checking".to_owned()));
+        let waiting = std::thread::spawn(move || console.countdown_with("x", 0, work_left));
+        assert!(read_output(&master).contains("checking"));
+        nix::unistd::write(&master, b"q").unwrap();
         assert_fails(waiting.join().unwrap(), ErrorClass::Interrupted, "");
     }
 

@@ -13,7 +13,8 @@
 use std::collections::HashSet;
 use std::fs::File;
 use std::io::{self, Read};
-use std::sync::mpsc::{self, Receiver};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::JoinHandle;
 
 use anyhow::Result;
@@ -65,36 +66,31 @@ struct ReplacedFile {
 
 /// [`verify`] in a thread, so that the countdown can run meanwhile.
 pub struct MediaCheck {
-    percents: Receiver<u64>,
+    percent: Arc<AtomicU64>,
     thread: JoinHandle<Result<usize>>,
 }
 
 impl MediaCheck {
     /// Begins to compare the install media, whose files are below `media`, with what was built.
     pub fn start(media: Sysroot, payload: RegionPayload) -> Self {
-        let (sender, percents) = mpsc::channel();
-        let thread = std::thread::spawn(move || {
-            // Nobody receives once the installation was cancelled.
-            verify(&media, &payload, |percent| _ = sender.send(percent))
-        });
-        Self { percents, thread }
+        let percent = Arc::new(AtomicU64::new(0));
+        let shared = Arc::clone(&percent);
+        let on_progress = move |now| shared.store(now, Ordering::Relaxed);
+        let thread = std::thread::spawn(move || verify(&media, &payload, on_progress));
+        Self { percent, thread }
+    }
+
+    pub(super) fn describe(&self) -> String {
+        let percent = self.percent.load(Ordering::Relaxed);
+        format!("Any key still stops it. Checking the install media first: {percent}%")
     }
 
     pub(super) fn is_finished(&self) -> bool {
         self.thread.is_finished()
     }
 
-    /// Shows the progress until the check has ended, and then its result.
+    /// Waits for the end of the check, and shows its result.
     pub(super) fn finish(self, console: &Console) -> Result<()> {
-        // The progress during the countdown is not shown afterwards.
-        self.percents.try_iter().for_each(drop);
-        for percent in &self.percents {
-            console.progress(
-                "cias: comparing the install media with what was built",
-                percent,
-            );
-        }
-
         let count = self
             .thread
             .join()

@@ -336,14 +336,13 @@ pub fn clear_after_countdown(
             join_paths(&decision.disks)
         ),
         decision.countdown,
-        |console| match media_check.take_if(|check| check.is_finished()) {
-            Some(check) => check.finish(console),
-            None => Ok(()),
+        |console| {
+            if let Some(check) = media_check.take_if(|check| check.is_finished()) {
+                check.finish(console)?;
+            }
+            Ok(media_check.as_ref().map(MediaCheck::describe))
         },
     )?;
-    if let Some(check) = media_check {
-        check.finish(console)?;
-    }
 
     let lock = DiskLock::acquire(&options.lock_path, disk_lock::DISK_LOCK_TIMEOUT)?;
     let now = decide_locked(
