@@ -45,7 +45,6 @@ fn handle_request(system: &System, request: &DoctorRequest) -> Result<Value> {
             pace,
             tries_multicast,
             facts_only,
-            examiner,
             ..
         } => {
             let root = &system.root;
@@ -55,13 +54,7 @@ fn handle_request(system: &System, request: &DoctorRequest) -> Result<Value> {
                 (false, false) => Extent::Probes,
                 (false, true) => Extent::ProbesAndMulticast,
             };
-            let report = NodeReport::examine_this_node(root, &site, *pace, extent)?;
-            if let Some(name) = examiner
-                && let Err(error) = examiner::record(root, name)
-            {
-                log::debug!("this node goes on examining the others: {error:#}");
-            }
-            to_value(report)
+            to_value(NodeReport::examine_this_node(root, &site, *pace, extent)?)
         }
         DoctorRequest::Fix(fix) => {
             to_value(fix::apply(fix, system, &installed::load(&system.root)?)?)
@@ -98,11 +91,24 @@ fn send_request<T: serde::de::DeserializeOwned>(
 
 /// `cias consult`: answers another node's doctor.
 pub fn serve_request(root: &Sysroot) -> Result<()> {
+    let mut examined_by = None;
     remote::serve(|request| {
-        command::logged(root, "cias consult", OPERATIONS_LOG, |system| {
+        let reply = command::logged(root, "cias consult", OPERATIONS_LOG, |system| {
             handle_request(system, &request)
-        })
-    })
+        })?;
+        if let DoctorRequest::Report { examiner, .. } = request {
+            examined_by = examiner;
+        }
+        Ok(reply)
+    })?;
+
+    // An examiner that has given up on a slow report has closed the session, so answering has failed.
+    if let Some(name) = examined_by
+        && let Err(error) = examiner::record(root, &name)
+    {
+        log::debug!("this node goes on examining the others: {error:#}");
+    }
+    Ok(())
 }
 
 /// Examines the cluster on behalf of the agent, which acts on the result. Multicast is not
