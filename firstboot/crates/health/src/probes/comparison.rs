@@ -77,7 +77,8 @@ impl Check for Comparison {
         }
         // A new cluster that has only grown is in no failover. A joining node's problems may pass by
         // themselves, so only a clean result counts early, and the due comparison still follows.
-        let is_calm = self.problems.is_empty() && !self.has_lost_node;
+        let is_first_master = node.is_master && view.is_none_or(|it| it.status.ballot.term <= 1);
+        let is_calm = is_first_master && self.problems.is_empty() && !self.has_lost_node;
         if self.is_outdated && is_calm && agent::was_elected_in_this_boot(root) {
             self.is_outdated = !compare(root, node, &[]).is_ok_and(|found| found.is_empty());
         }
