@@ -342,6 +342,7 @@ mod tests {
     fn the_administrators_choices_win() {
         let resource = |is_ours| {
             Some(HaResource {
+                max_restart: 10,
                 is_ours,
                 is_ignored: false,
                 is_to_run: true,

@@ -13,13 +13,20 @@ use cias_host::system::{Sysroot, System};
 use cias_host::wait::Wait;
 use cias_host::{files, logging};
 use cias_platform::cluster::ha_fencing;
-use cias_platform::guests::ha::{self, HaResource, StartAttempts};
+use cias_platform::cluster::members::Members;
+use cias_platform::guests::config::{self, GuestConfig};
+use cias_platform::guests::ha::{self, HaResource};
 use cias_platform::guests::{GuestKind, local};
 use cias_platform::{command, pmxcfs};
+
+use super::ha_resources::tie_to_node;
 
 /// Exists once the locks may be in use. Each start of an HA daemon creates it, and so does the
 /// installation of our package. `/run` lasts as long as the kernel, also through a soft reboot.
 const HA_STARTED_MARKER: &str = "/run/cias/ha-started";
+
+/// ha-manager tries every ten seconds, so this many attempts last about as long as a lock.
+const ENOUGH_ATTEMPTS: u32 = 10;
 
 /// How long a release is repeated. Writes fail for a moment while further nodes join.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -59,8 +66,13 @@ fn release_once(system: &System) -> Result<()> {
         {
             log::info!(
                 "{lock} is left to expire: guest {id} could use up its attempts to start before \
-                 its storage is back; `ha-manager set {id} --max_restart 10` gives it enough"
+                 its storage is back; `ha-manager set {id} --max_restart {ENOUGH_ATTEMPTS}` gives it \
+                 enough"
             );
+        } else if lock != agent_lock
+            && let Some(id) = guest_tied_to_absent_node(root)?
+        {
+            log::info!("{lock} is left to expire: guest {id} needs its node, which may be booting");
         } else if release(system, lock)? {
             log::info!("released {lock}, which this node held before its boot");
         }
@@ -77,10 +89,24 @@ fn runs_guests(root: &Sysroot) -> bool {
 /// storage two minutes more.
 fn guest_with_few_attempts(root: &Sysroot) -> Result<Option<u32>> {
     let resources = ha::resources(root)?;
-    let has_few =
-        |it: &HaResource| it.is_to_run && it.start_attempts == StartAttempts::Administrators;
+    let has_few = |it: &HaResource| it.is_to_run && it.max_restart < ENOUGH_ATTEMPTS;
     let mut ids = local::local_guests(root)?.into_iter().map(|guest| guest.id);
     Ok(ids.find(|id| resources.get(id).is_some_and(has_few)))
+}
+
+/// A manager that is back early fences a server that only boots slowly two minutes sooner. A guest
+/// with a local disk would then start from an old replica, or not at all.
+fn guest_tied_to_absent_node(root: &Sysroot) -> Result<Option<u32>> {
+    let members = Members::read(root)?.unwrap_or_default();
+    for id in ha::ha_manager_guests(root)? {
+        if let Some((node, kind)) = config::find_guest(root, id)?
+            && !members.is_online(&node)
+            && tie_to_node(&GuestConfig::read(root, &kind.config_file(&node, id))?).is_some()
+        {
+            return Ok(Some(id));
+        }
+    }
+    Ok(None)
 }
 
 /// Returns false if the lock is not this node's.
@@ -93,6 +119,7 @@ fn release(system: &System, lock: &str) -> Result<bool> {
 #[cfg(test)]
 mod tests {
     use cias_host::testing::Tree;
+    use cias_host::testing::cluster::{members, put};
     use cias_platform::programs::Pve9Fake;
     use cias_platform::testing::mark_as_pve9;
 
@@ -154,11 +181,34 @@ mod tests {
         for (resource, wanted) in [
             ("vm: 101", &[AGENT, OTHER_AGENT][..]),
             ("vm: 101\\n\\tmax_restart 10", &[OTHER_AGENT]),
+            ("vm: 101\\n\\tmax_restart 20", &[OTHER_AGENT]),
             ("vm: 101\\n\\tstate stopped", &[OTHER_AGENT]),
             ("vm: 102", &[OTHER_AGENT]),
         ] {
             let remaining = remaining_locks(&format!("/etc/pve/ha/resources.cfg = {resource}\n"));
             assert_eq!(remaining, wanted, "{resource}");
+        }
+    }
+
+    #[test]
+    fn the_manager_waits_for_an_absent_node_whose_guest_has_a_local_disk() {
+        for (storage, is_online, wanted) in [
+            ("guests", 0, &[OTHER_AGENT, MANAGER][..]),
+            ("guests", 1, &[OTHER_AGENT]),
+            ("nas", 0, &[OTHER_AGENT]),
+        ] {
+            let members = members("a", 1, &[("a", 1), ("b", is_online)]);
+            let tree = booted_node(&format!(
+                "/etc/pve/ha/resources.cfg = vm: 102\n\
+                 /etc/pve/storage.cfg = zfspool: guests\\n\\tpool guests\\n\\nnfs: nas\\n\\tpath /mnt/nas\n\
+                 /etc/pve/nodes/b/qemu-server/102.conf = scsi0: {storage}:vm-102-disk-0\n"
+            ));
+            put(&tree.root().path(pmxcfs::MEMBERS_FILE), members);
+
+            release_once(&Pve9Fake::default().on(tree.root())).unwrap();
+
+            let remaining = tree.root().list_dir("/etc/pve/priv/lock");
+            assert_eq!(remaining, wanted, "{storage} {is_online}");
         }
     }
 

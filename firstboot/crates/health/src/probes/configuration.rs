@@ -15,6 +15,7 @@ use cias_platform::cluster::{self, conf, credentials};
 use cias_platform::guests::config::{self, GuestConfig};
 use cias_platform::guests::ha_status::{ARM_COMMAND, DISARMED_CAUSE, HaStatus};
 use cias_platform::guests::{BACKUP_PROGRAM, GuestKind, commands, ha};
+use cias_platform::init;
 use cias_platform::pmxcfs::{self, BACKUP_SCHEDULE, BACKUP_SCHEDULE_LINK};
 use cias_status_page::problem::{FindingKind, Fix, Problem};
 

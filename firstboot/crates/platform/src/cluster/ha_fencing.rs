@@ -82,7 +82,7 @@ impl HaDaemon {
     /// An LRM ends only after a CRM has frozen its guests, so all LRMs go before the first CRM.
     pub const STOP_ORDER: [Self; 2] = [Self::Lrm, Self::Crm];
 
-    const fn service(self) -> &'static str {
+    pub const fn service(self) -> &'static str {
         match self {
             Self::Lrm => "pve-ha-lrm",
             Self::Crm => "pve-ha-crm",

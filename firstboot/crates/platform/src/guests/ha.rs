@@ -42,6 +42,8 @@ pub struct HaResource {
     pub is_ignored: bool,
     /// ha-manager starts the guest whenever it does not run.
     pub is_to_run: bool,
+    /// How often ha-manager repeats a start on one node.
+    pub max_restart: u32,
     pub start_attempts: StartAttempts,
 }
 
@@ -90,6 +92,9 @@ fn parse_resources(text: &str, rules: &str) -> BTreeMap<u32, HaResource> {
         let is_in_rule = rules
             .split([' ', ',', '\t', '\n'])
             .any(|word| word == service_id);
+        let max_restart = section
+            .property("max_restart")
+            .and_then(|it| it.parse().ok());
         let start_attempts = StartAttempts::of(&section);
         let is_as_added = |name: &str, value: &str| match name {
             "comment" | "max_restart" => true,
@@ -108,6 +113,7 @@ fn parse_resources(text: &str, rules: &str) -> BTreeMap<u32, HaResource> {
                 is_ours,
                 is_ignored,
                 is_to_run,
+                max_restart: max_restart.unwrap_or(1),
                 start_attempts,
             },
         );
