@@ -107,7 +107,10 @@ fn check_ha_is_running(system: &System) -> Result<Option<Problem>> {
     }
 
     for daemon in HaDaemon::STOP_ORDER {
-        if !ha_fencing::is_running(system, daemon)? {
+        // After a power cut, init starts the daemons only once there is a quorum.
+        if !ha_fencing::is_running(system, daemon)?
+            && !init::of(&system.root).is_start_pending(system, daemon.service())?
+        {
             let message =
                 "its HA manager is stopped, so that its guests are not restarted if it fails";
             let finding = Problem::of_kind(FindingKind::Service, "ha-stopped", message);

@@ -171,7 +171,7 @@ impl InitSystem for Systemd {
 
     fn is_start_pending(&self, system: &System, service: &str) -> Result<bool> {
         let command = systemctl("list-jobs", &format!("{service}.service")).arg("--no-legend");
-        let jobs = system.runner.output(&command)?.stdout;
+        let jobs = system.runner.run(&command)?.stdout;
         Ok(jobs.split_whitespace().any(|word| word == "start"))
     }
 
