@@ -30,6 +30,10 @@ pub(crate) const MAX_BYTES_AT_ONCE: u64 = 16 << 30;
 /// A move of 5 s is open for up to 40 s, so this many keep one of ha-manager's workers busy.
 const OPEN_MOVES_PER_WORKER: usize = 8;
 
+/// How much the open moves may copy together. Neither a cluster in distress nor Ctrl-C stops them, and
+/// a guest that ha-manager must restart on their node waits behind them.
+const MAX_OPEN_BYTES: u64 = 2 * MAX_BYTES_AT_ONCE;
+
 /// A write to `/etc/pve` takes milliseconds unless corosync is short of bandwidth or processor time.
 const MAX_ROUND_TRIP: Duration = Duration::from_secs(1);
 
@@ -77,6 +81,7 @@ fn is_within_limits(
     }
 
     moves.len() <= limits.at_once.saturating_mul(OPEN_MOVES_PER_WORKER)
+        && moves.iter().map(|it| bytes[&it.id]).sum::<u64>() <= MAX_OPEN_BYTES
         && copies.len() <= limits.at_once
         && copies.iter().sum::<u64>() <= MAX_BYTES_AT_ONCE
 }
@@ -265,8 +270,10 @@ mod tests {
     #[test]
     fn the_moves_of_ha_guests_are_requested_ahead_unless_too_many_would_run() {
         for (settings, size, is_calm, wanted) in [
-            ("", 4 * GIB, true, 32),
-            ("max_workers: 1\n", 16 * GIB, true, 8),
+            ("", GIB / 2, true, 32),
+            ("", 4 * GIB, true, 8),
+            ("max_workers: 1\n", GIB, true, 8),
+            ("max_workers: 1\n", 16 * GIB, true, 2),
             ("", 5 * GIB, true, 3),
             ("bwlimit: migration=50000\n", GIB, true, 1),
             ("", GIB, false, 1),
