@@ -28,7 +28,7 @@ pub fn assert_crash_leaves_backtrace(program: &Path) {
                 // A crate's name is followed by its hash in brackets.
                 "- cias_firstboot[",
                 "]::cli::commands::test_crash",
-                "]::main",
+                "]::entry::main",
             ] {
                 assert!(report.contains(wanted), "{wanted}:\n{report}");
             }
