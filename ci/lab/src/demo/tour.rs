@@ -32,7 +32,8 @@ const FAST_HA_MANAGER: &str = "The stand-in for ha-manager runs four times as fa
 /// the votes, so that line tells its results from those of before.
 const HAS_SETTLED: &str = "status=$(cias status); echo \"$status\"; \
     [[ $status = *'health: if the Master fails now'* && $status != *'no Master'* && \
-    $status = *'ok on this node: writes'* && $status != *'not run yet'* ]]";
+    $status = *'ok on this node: writes'* && $status != *'not run yet'* && \
+    $status != *'is down with its node'* ]]";
 
 /// Runs the tour, and prints what a user would see.
 pub fn run_tour(lab: &Lab) -> Result<()> {
