@@ -163,8 +163,7 @@ impl Simulation<'_> {
     /// Schedules the node's next step in `from` to `to` seconds. A reboot cancels it.
     pub(super) fn schedule_step(&mut self, index: usize, from: u64, to: u64) {
         let mut pause = Duration::from_millis(self.rng.u64(from * 1000..=to * 1000));
-        // Only a fast founder serves before the uplink forwards.
-        if self.plan.story == Some(Story::HiddenCluster) {
+        if self.plan.has_quick_steps() {
             pause /= 5;
         }
         self.queue.add(
@@ -280,6 +279,9 @@ impl Simulation<'_> {
         let Some(cluster) = self.nodes[index].disk.cluster else {
             return;
         };
+        if self.now < self.nodes[index].probation_ends_at {
+            return;
+        }
 
         let asking = self
             .by_id

@@ -4,6 +4,7 @@
 //! counter-example event by event.
 
 mod events;
+mod installation;
 mod lifecycle;
 mod node;
 mod plan;

@@ -36,6 +36,8 @@ pub(super) struct SimulatedNode {
     pub(crate) is_plugged: bool,
     /// When its switch port begins to forward frames.
     pub(crate) port_opens_at: Duration,
+    /// Until when a hasty server answers no request for an identity.
+    pub(crate) probation_ends_at: Duration,
 }
 
 impl SimulatedNode {
@@ -51,6 +53,7 @@ impl SimulatedNode {
             is_setup_stopping: false,
             is_plugged: true,
             port_opens_at: Duration::ZERO,
+            probation_ends_at: Duration::ZERO,
         }
     }
 
@@ -113,6 +116,12 @@ impl SimulatedNode {
         }
         if plan.defect == Some(SeededDefect::NoProbation) {
             timing.probation = Duration::ZERO;
+        }
+        if let Some(haste) = plan.hasty.get(&self.number)
+            && self.boot_count == 1
+        {
+            timing.listen = haste.listen;
+            self.probation_ends_at = now + haste.probation;
         }
 
         let mut election =

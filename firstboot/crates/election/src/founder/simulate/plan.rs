@@ -1,10 +1,13 @@
 //! What happens in one run, all of it drawn from its seed.
 
+use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use clap::ValueEnum;
 use serde::Serialize;
+
+use crate::founder::timing::DiscoveryTiming;
 
 /// The size of the largest address pool (docs/dev/facts.md 12).
 pub(crate) const MAX_NODES: u16 = 1270;
@@ -18,7 +21,7 @@ const STORY_NODES: RangeInclusive<usize> = 3..=8;
 const STORY_START: Duration = Duration::from_mins(10);
 
 /// The longest time for which spanning tree blocks a port.
-const BRIEF_CUT_SECONDS: u64 = 50;
+pub(super) const BRIEF_CUT_SECONDS: u64 = 50;
 
 /// A bug that is built in on purpose, to show that the simulation would find it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Serialize)]
@@ -54,6 +57,16 @@ pub(crate) enum Story {
     HiddenCluster,
     /// All servers are reinstalled, one after the other, perhaps with an edited site file.
     SecondAttempt { is_edited: bool },
+    /// One or two groups of servers are installed, and the network may be cut at their first boots.
+    InstalledTogether { has_quick_steps: bool },
+}
+
+/// How a server cuts its first election short. Tests compare such shortcuts with the real election.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Haste {
+    pub(crate) listen: Duration,
+    /// How long after its boot the server assigns no address.
+    pub(crate) probation: Duration,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -113,7 +126,13 @@ pub struct RunPlan {
     /// The attacker also replays an old frame of a leader right behind each new one.
     pub(crate) replays_behind_leaders: bool,
     pub(crate) story: Option<Story>,
+    /// The servers that take a shortcut, by their number.
+    pub(crate) hasty: BTreeMap<usize, Haste>,
     pub(crate) defect: Option<SeededDefect>,
+}
+
+pub(super) fn seconds(rng: &mut fastrand::Rng, from: u64, to: u64) -> Duration {
+    Duration::from_millis(rng.u64(from * 1000..=to * 1000))
 }
 
 impl RunPlan {
@@ -133,6 +152,12 @@ impl RunPlan {
         self.crashes.clear();
         self.partition = None;
         self.loose_cable = None;
+        // A separate generator, so that this story does not change the other seeds' plans.
+        if fastrand::Rng::with_seed(self.seed.rotate_left(16)).u8(0..3) == 0 {
+            self.install_together();
+            return;
+        }
+
         let is_pinned = rng.bool();
         self.priorities.fill(if is_pinned { 0 } else { 50 });
         if is_pinned {
@@ -177,9 +202,6 @@ impl RunPlan {
         // Always drawn, so that a seed gives the same plan whether or not the number is given.
         let drawn_nodes = rng.u16(2..=32);
         let nodes = usize::from(nodes.unwrap_or(drawn_nodes));
-        let seconds = |rng: &mut fastrand::Rng, from: u64, to: u64| {
-            Duration::from_millis(rng.u64(from * 1000..=to * 1000))
-        };
 
         // Ten simulated minutes of a large site take minutes to compute and show nothing more.
         let (spreads, speedup) = if nodes > LARGE_SITE_NODES {
@@ -271,6 +293,7 @@ impl RunPlan {
                 .then(|| Duration::from_millis(rng.u64(100..=2000))),
             replays_behind_leaders: rng.u8(0..4) == 0,
             story: None,
+            hasty: BTreeMap::new(),
             defect,
         };
 
@@ -327,11 +350,22 @@ impl RunPlan {
     /// Must all servers end up in one cluster? Only a long cut, or a founder that fails at random,
     /// may leave two.
     pub(crate) fn must_leave_one_cluster(&self) -> bool {
+        if matches!(self.story, Some(Story::InstalledTogether { .. })) {
+            return self.time_apart() <= DiscoveryTiming::default().listen;
+        }
         let cut = self
             .partitioned_period()
             .map(|(from, to)| to.saturating_sub(from));
         let is_brief = cut.unwrap_or_default() <= Duration::from_secs(BRIEF_CUT_SECONDS);
         self.story.is_some() || (is_brief && self.crashes.is_empty())
+    }
+
+    /// Only a fast founder serves before a blocking uplink forwards.
+    pub(crate) fn has_quick_steps(&self) -> bool {
+        match self.story {
+            Some(Story::InstalledTogether { has_quick_steps }) => has_quick_steps,
+            story => story == Some(Story::HiddenCluster),
+        }
     }
 
     /// Are all servers powered on within a second?

@@ -51,6 +51,8 @@ pub struct SimulationReport {
     pub runs: usize,
     /// The number of runs in which nothing failed.
     pub quiet: usize,
+    /// The number of runs that ended in more than one cluster.
+    pub split: usize,
     pub defect: Option<SeededDefect>,
     pub table: Vec<SettleTimes>,
     /// The run with the lowest seed that broke a rule.
@@ -89,6 +91,7 @@ impl SimulationReport {
         Self {
             runs: outcomes.len(),
             quiet: outcomes.iter().filter(|outcome| outcome.is_quiet).count(),
+            split: outcomes.iter().filter(|outcome| outcome.is_split).count(),
             defect: options.defect,
             table: [(2, 3), (4, 8), (9, 16), (17, 32), (33, 300), (301, 1270)]
                 .into_iter()
@@ -118,6 +121,13 @@ impl SimulationReport {
 
         match &self.counter_example {
             None => {
+                if self.split > 0 {
+                    let _ = writeln!(
+                        text,
+                        "{} of the runs ended in several clusters, as a long cut or a failed server allows",
+                        self.split
+                    );
+                }
                 text += "never two founders without a cut, no address twice, everyone settled\n";
             }
             Some(found) => {

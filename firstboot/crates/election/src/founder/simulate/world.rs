@@ -40,6 +40,8 @@ pub struct RunOutcome {
     pub(crate) booted_together: bool,
     /// From the last boot until all had settled.
     pub(crate) settle_time: Option<Duration>,
+    /// The servers have settled in more than one cluster.
+    pub(crate) is_split: bool,
     /// The number of frames sent.
     pub frames: u64,
     /// The first rule that was broken.
@@ -86,6 +88,7 @@ pub(super) fn run(plan: &RunPlan, traced: bool) -> RunOutcome {
         is_quiet: plan.is_quiet(),
         booted_together: plan.boots_together(),
         settle_time: settled.map(|at| at.saturating_sub(last_boot)),
+        is_split: settled.is_some() && world.clusters_in_use().len() > 1,
         frames: world.frames,
         violation: world.violation,
         events: world.events.unwrap_or_default(),
@@ -215,9 +218,13 @@ impl<'a> Simulation<'a> {
         }
     }
 
-    fn check_cluster_count(&mut self) {
+    fn clusters_in_use(&self) -> BTreeSet<usize> {
         let running = self.nodes.iter().filter(|node| node.election.is_some());
-        let clusters: BTreeSet<usize> = running.filter_map(|node| node.disk.cluster).collect();
+        running.filter_map(|node| node.disk.cluster).collect()
+    }
+
+    fn check_cluster_count(&mut self) {
+        let clusters = self.clusters_in_use();
         if clusters.len() > 1 && self.plan.must_leave_one_cluster() {
             self.fail(&format!(
                 "the site is split for good into the clusters {clusters:?}"
