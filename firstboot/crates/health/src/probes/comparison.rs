@@ -50,6 +50,13 @@ pub(super) struct Comparison {
     has_lost_node: bool,
 }
 
+impl Comparison {
+    /// A new cluster that has only grown is in no failover.
+    fn may_compare_early(&self, root: &Sysroot) -> bool {
+        self.problems.is_empty() && !self.has_lost_node && agent::was_elected_in_this_boot(root)
+    }
+}
+
 impl Check for Comparison {
     fn run(&mut self, system: &System, node: &ProbedNode) -> Result<Outcome> {
         let root = &system.root;
@@ -75,11 +82,10 @@ impl Check for Comparison {
                 };
             Reading::now(DoctorReading::default()).publish(root)?;
         }
-        // A new cluster that has only grown is in no failover. A joining node's problems may pass by
-        // themselves, so only a clean result counts early, and the due comparison still follows.
         let is_first_master = node.is_master && view.is_none_or(|it| it.status.ballot.term <= 1);
-        let is_calm = is_first_master && self.problems.is_empty() && !self.has_lost_node;
-        if self.is_outdated && is_calm && agent::was_elected_in_this_boot(root) {
+        // A joining node's problems may pass by themselves, so only a clean result counts early, and
+        // the due comparison still follows.
+        if self.is_outdated && is_first_master && self.may_compare_early(root) {
             self.is_outdated = !compare(root, node, &[]).is_ok_and(|found| found.is_empty());
         }
         if self.is_outdated {
@@ -210,4 +216,34 @@ pub(crate) fn is_news(problem: &Problem, nodes: &[ExaminedNode]) -> bool {
     let is_reported_there =
         problem.name() == NO_MASTER_PROBLEM && report.hears_master == Some(false);
     !(may_be_a_join || is_part_of_setup || is_reported_there)
+}
+
+#[cfg(test)]
+mod tests {
+    use cias_host::testing::Tree;
+    use cias_site::HardwareId;
+    use cias_state::agent::AgentState;
+
+    use super::*;
+    use crate::probes::example_node;
+
+    #[test]
+    fn only_a_new_cluster_that_has_lost_no_node_is_compared_early() {
+        let tree = Tree::from_text("/proc/sys/kernel/random/\n");
+        let root = tree.root();
+        std::fs::write(root.path("/proc/sys/kernel/random/boot_id"), "now\n").unwrap();
+        let mut comparison = Comparison::default();
+        let mut state = AgentState::new(&HardwareId::default());
+        for (boot, is_early) in [(None, false), (Some("past"), false), (Some("now"), true)] {
+            state.election_boot_id = boot.map(str::to_owned);
+            state.write(&root).unwrap();
+            assert_eq!(comparison.may_compare_early(&root), is_early, "{boot:?}");
+        }
+
+        comparison.heard.insert("gone".to_owned());
+        let runner = cias_platform::programs::quiet_runner();
+        let system = System::new(root.clone(), &runner);
+        comparison.run(&system, &example_node()).unwrap();
+        assert!(!comparison.may_compare_early(&root));
+    }
 }
