@@ -62,11 +62,16 @@ fn cut_site_power(rack: &Rack) -> Result<()> {
 
 /// Neither a restart, as in an upgrade, nor a second release may take a lock from a daemon.
 fn restart_daemons(rack: &Rack) -> Result<()> {
+    // Any node may have won the manager's lock, and not only the one that has released it.
     let manager = wait_for_locks(rack)?;
+    let releases = || rack.servers[manager].run("journalctl -b -u cias-ha-locks | grep released");
+    let before = releases()?;
     rack.expect_no_reset(|| {
         rack.servers[manager].run("systemctl restart cias-ha-locks pve-ha-lrm")?;
         wait_for_locks(rack)?;
-        assert_released(rack, manager, &[&agent_lock(manager), MANAGER_LOCK])
+        let after = releases()?;
+        ensure!(after == before, "found {after}, wanted only {before}");
+        Ok(())
     })
 }
 
