@@ -9,8 +9,10 @@ use crate::loops::run_program;
 use crate::measure::{ProcessUsage, measure_command};
 use crate::measurement::{Goal, Measurement, Unit};
 
-/// Unpacks the commit `$1` into `$2`, and fetches its crates, so that no download is measured.
-const PREPARE_SCRIPT: &str = r#"git archive "$1" | tar -x -C "$2" && cd "$2" && RUSTUP_TOOLCHAIN=$3 cargo fetch -q --locked"#;
+/// Unpacks the commit `$1` into `$2`, and fetches its crates, so that no download is measured. Today's
+/// compiler finds unused results that an earlier one let pass, so they must not be errors.
+const PREPARE_SCRIPT: &str = r#"git archive "$1" | tar -x -C "$2" && cd "$2" && sed -i '/^unused_must_use/d' Cargo.toml \
+    && RUSTUP_TOOLCHAIN=$3 cargo fetch -q --locked"#;
 
 /// Nothing that was compiled before may be found, and nothing is installed outside of `$1`.
 const INSTALL_SCRIPT: &str = r#"cd "$1" && unset CIAS_NODE_BINARY RUSTC_WRAPPER CARGO_INCREMENTAL CARGO_TARGET_DIR \
