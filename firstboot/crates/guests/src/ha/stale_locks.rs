@@ -142,6 +142,8 @@ mod tests {
              /etc/pve/nodes/a/qemu-server/101.conf = onboot: 1\n/etc/pve/priv/lock/{AGENT}/\n\
              /etc/pve/priv/lock/{OTHER_AGENT}/\n/etc/pve/priv/lock/{MANAGER}/\n{more}"
         ));
+        let members = members("a", 1, &[("a", 1), ("b", 1)]);
+        put(&tree.root().path(pmxcfs::MEMBERS_FILE), members);
         mark_as_pve9(&tree.root());
         tree
     }
