@@ -206,22 +206,16 @@ fn run(cli: Cli) -> Result<()> {
             installer,
             services,
             pve9,
-        } => {
-            let variant = if pve9 {
+        } => build_base(&base::BaseOptions {
+            work: cli.work,
+            installer,
+            standins: cli.standins,
+            variant: if pve9 {
                 ImageVariant::Pve9
             } else {
                 variant(services)
-            };
-            let options = base::BaseOptions {
-                work: cli.work,
-                installer,
-                standins: cli.standins,
-                variant,
-            };
-            let base = base::shipped::compile_during(variant, || ensure_image(&options))?;
-            println!("{}", base.iso.display());
-            Ok(())
-        }
+            },
+        }),
         Command::Prepare {
             containers: true,
             program_args,
@@ -306,6 +300,12 @@ fn run(cli: Cli) -> Result<()> {
         Command::Exercise(options) => lab::exercise::run(&options),
         Command::Ci(options) => lab::ci::run(&options, &cli.work),
     }
+}
+
+fn build_base(options: &base::BaseOptions) -> Result<()> {
+    let base = base::shipped::compile_during(options.variant, || ensure_image(options))?;
+    println!("{}", base.iso.display());
+    Ok(())
 }
 
 fn soak(args: SoakArgs, factory: impl Fn(ProgramArgs) -> Result<LabFactory>) -> Result<()> {
