@@ -207,7 +207,13 @@ fn check_jobs() -> Vec<CiJob> {
     );
     let iotests = with_packages("ci/storage-lab/iotests");
     let tour = "ci/in-memory \"$LAB\" run --pve9";
-    let nine_nodes = with_released_programs(&lab_command("many-nodes --nodes 9 --pve9"));
+    // The stand-in of pmxcfs copies its whole database for each write. Unoptimised, that takes
+    // seconds among nine nodes.
+    let nine_nodes = format!(
+        "cargo build -q --locked --release -p pve-standins && {} \
+         --standins target/x86_64-unknown-linux-musl/release/pve-standins",
+        with_released_programs(&lab_command("many-nodes --nodes 9 --pve9"))
+    );
     let demo = CiJob::new("demo", WholeMachine, "ci/demo");
     // These rounds limit the writers' pauses, which other jobs would lengthen.
     let timed = CiJob::new(
