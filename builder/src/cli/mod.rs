@@ -72,8 +72,8 @@ pub fn run(cli: Cli) -> Result<()> {
 pub enum Command {
     /// Write a site file with fresh secrets
     ///
-    /// At a terminal it asks for password, mail address, network, name, system disk, shared storage,
-    /// backups and licence, and offers to change the other settings. It asks nothing if password,
+    /// At a terminal it asks for password, mail address, domain, network, name, system disk, shared
+    /// storage and licence, and offers to change the other settings. It asks nothing if password,
     /// mail address and licence are all given.
     /// Each question has an option. A value that is neither given nor asked for gets its default.
     /// Password, mail address and licence have none: without them the file is written, and the

@@ -103,6 +103,7 @@ fn files(dir: &Path) -> Vec<String> {
 }
 
 #[test]
+#[expect(clippy::too_many_lines, reason = "a line for each question")]
 fn wrong_answers_are_asked_for_again_and_no_password_is_shown() {
     let dir = tempfile::tempdir().unwrap();
     let mut terminal = Terminal::new(dir.path());
@@ -114,7 +115,9 @@ fn wrong_answers_are_asked_for_again_and_no_password_is_shown() {
         ("for all nodes: ", "hunter2Kq7 long\r"),
         ("Once more: ", "hunter2Kq7 long\r"),
         ("mail address: ", "nobody\r"),
-        ("mail address: ", "a@example.com\r"),
+        ("mail address: ", "a@gmail.com\r"),
+        ("[home.arpa]: ", "example\r"),
+        ("[home.arpa]: ", "cluster.example.com\r"),
         ("servers' gateway", "192.168.1.1\r"),
         ("servers' gateway", "192.168.1.0/24\r"),
         ("servers' gateway", "192.168.1.1/24\r"),
@@ -124,13 +127,15 @@ fn wrong_answers_are_asked_for_again_and_no_password_is_shown() {
         ("[smallest]: ", "ssd\r"),
         ("[smallest]: ", "/dev/sdb\r"),
         ("[moosefs]: ", "system-disk=200\r"),
-        ("or none [none]: ", "\r"),
         ("any of them? yes or no [no]: ", "yes\r"),
-        ("[example.com]: ", "example\r"),
-        ("[example.com]: ", "cluster.example.com\r"),
+        ("later [none]: ", "4095\r"),
+        ("later [none]: ", "20\r"),
+        ("[192.168.1.1]: ", "192.168.1.2, 192.168.1.3\r"),
+        ("[default]: ", "ntp.example.com\r"),
         ("[192.168.1.10]: ", "\r"),
         ("[pve1]: ", "node01\r"),
         ("holds? yes or no [no]: ", "yes\r"),
+        ("or none [none]: ", "\r"),
         ("[Asia/Tokyo]: ", "Asia/Berlin\r"),
         ("[Asia/Tokyo]: ", "America/New_York\r"),
         ("keyboard layout", "german\r"),
@@ -192,6 +197,9 @@ fn wrong_answers_are_asked_for_again_and_no_password_is_shown() {
         "erase_data = true",
         "domain = \"cluster.example.com\"",
         "lan = \"192.168.1.0/24\"",
+        "vlan = 20",
+        "dns = [\"192.168.1.2\", \"192.168.1.3\"]",
+        "ntp = [\"ntp.example.com\"]",
         "gateway = \"192.168.1.1\"",
         "path = \"/dev/sdb\"",
         "timezone = \"America/New_York\"",
@@ -214,12 +222,12 @@ fn an_empty_answer_takes_the_default_and_no_is_an_answer() {
         ("for all nodes: ", "hunter2Kq7 long\r"),
         ("Once more: ", "hunter2Kq7 long\r"),
         ("mail address: ", "\r"),
-        ("mail address: ", "a@example.com\r"),
+        ("mail address: ", "a@office.example\r"),
+        ("[office.example]: ", "\r"),
         ("servers' gateway", "10.0.0.254/8\r"),
         ("[cluster]: ", "\r"),
         ("[smallest]: ", "\r"),
         ("[moosefs]: ", "\r"),
-        ("or none [none]: ", "\r"),
         ("any of them? yes or no [no]: ", "\r"),
         ("(yes/no) ", "no\r"),
     ] {
@@ -234,7 +242,8 @@ fn an_empty_answer_takes_the_default_and_no_is_an_answer() {
 
     let site = std::fs::read_to_string(dir.path().join("site.toml")).unwrap();
     for line in [
-        "domain = \"example.com\"",
+        "domain = \"office.example\"",
+        "# dns = [\"10.0.0.254\"]",
         "# gateway = \"10.0.0.254\"",
         "pick = \"smallest\"",
         "accept_eula = false",
@@ -259,9 +268,12 @@ fn the_answers_about_the_gateway_vm_make_a_whole_site() {
         ("[cluster]: ", "\r"),
         ("[smallest]: ", "\r"),
         ("[moosefs]: ", "\r"),
-        ("or none [none]: ", "\r"),
         ("any of them? yes or no [no]: ", "y\r"),
+        ("later [none]: ", "\r"),
+        ("[10.0.0.254]: ", "\r"),
+        ("[default]: ", "\r"),
         ("holds? yes or no [no]: ", "\r"),
+        ("or none [none]: ", "\r"),
         ("[Asia/Tokyo]: ", "\r"),
         ("keyboard layout", "\r"),
         ("[none]: ", "appliance\r"),
@@ -316,14 +328,15 @@ fn the_option_for_a_gateway_vm_brings_its_network_and_its_questions() {
     let dir = tempfile::tempdir().unwrap();
     let options = format!("--accept-eula --password-hash '{HASH}' --gateway-vm appliance");
     let mut terminal = Terminal::with(dir.path(), &options);
-    terminal.answer("mail address: ", "a@example.com\r");
+    terminal.answer("mail address: ", "a@office.example\r");
+    terminal.answer("[cluster.office.example]: ", "\r");
     terminal.answer("[10.0.0.254/8]: ", "\r");
-    terminal.take_defaults(4);
+    terminal.take_defaults(3);
     terminal.answer("102/24: ", "192.0.2.10/24\r192.0.2.1\r192.0.2.11\r\r\r");
     terminal.answer("account admin: ", "hunter2Kq7 long\r");
     terminal.answer("Once more: ", "hunter2Kq7 long\r");
     terminal.answer("any of them? yes or no [no]: ", "yes\r");
-    terminal.take_defaults(9);
+    terminal.take_defaults(12);
 
     let seen = terminal.end();
     assert!(seen.contains("code 0\n"), "{seen}");
@@ -338,13 +351,13 @@ fn twelve_answers_in_ordinary_spellings_make_a_site_for_ceph_on_a_mirror() {
         ("for all nodes: ", "hunter2Kq7 long\r"),
         ("Once more: ", "hunter2Kq7 long\r"),
         ("mail address: ", "a@example.com\r"),
+        ("cannot change later [example.com]: ", "Lan\r"),
         ("servers' gateway", "192.168.1.1/24\r"),
         ("252]: ", "192.168.1.11-192.168.1.19\r"),
         ("[cluster]: ", "home\r"),
         ("[ext4]: ", "ZFS mirror\r"),
         ("[smallest]: ", "nvme0n1,nvme1n1\r"),
         ("[moosefs]: ", "Ceph\r"),
-        ("on each node's system disk", "nas:/Backups\r"),
         ("any of them? yes or no [no]: ", "\r"),
         ("(yes/no) ", "yes\r\u{4}"),
     ];
@@ -360,7 +373,7 @@ fn twelve_answers_in_ordinary_spellings_make_a_site_for_ceph_on_a_mirror() {
     let site = cias_site::load(&dir.path().join("site.toml")).unwrap().site;
     assert!(site.ceph.enable && site.install.filesystem.is_mirror());
     assert_eq!(site.install.disk.paths(), ["/dev/nvme0n1", "/dev/nvme1n1"]);
-    assert_eq!(site.storage[0].options["export"], "/Backups");
+    assert_eq!(site.site.domain, "lan");
     assert_eq!(site.network.vip.to_string(), "192.168.1.10");
     assert_eq!(site.site.timezone, "Asia/Tokyo");
 }
@@ -415,9 +428,10 @@ fn a_person_gets_the_workstations_settings_and_a_script_does_not() {
     // Without a router there is nothing to propose, and Enter chooses no network.
     let mut terminal = init("", "");
     terminal.answer("mail address: ", "a@example.com\r");
+    terminal.take_defaults(1);
     terminal.answer("1.1/24: ", "\r");
     terminal.answer("1.1/24: ", "192.168.9.1/24\r");
-    terminal.take_defaults(6);
+    terminal.take_defaults(5);
     assert!(settings(terminal).ends_with("192.168.9.0/24 []"));
 }
 

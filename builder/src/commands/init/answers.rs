@@ -18,6 +18,7 @@ use super::args::InitArgs;
 use super::automatic::AutomaticAnswers;
 use super::dialogue::Dialogue;
 use super::disk::{self, SystemDiskRule};
+use super::domain;
 use super::gateway::GatewayAnswers;
 use super::import::ImportedKey;
 use super::login_keys;
@@ -38,11 +39,10 @@ const MAIL_QUESTION: InitQuestion = InitQuestion {
     prompt: "The administrator's mail address",
     default: None,
 };
-/// The default is reserved for examples (RFC 2606).
 const DOMAIN_QUESTION: InitQuestion = InitQuestion {
     option: "--domain",
-    prompt: "The DNS domain of the nodes",
-    default: Some("example.com"),
+    prompt: "The DNS domain of the nodes, which cannot change later",
+    default: None,
 };
 const GATEWAY_QUESTION: InitQuestion = InitQuestion {
     option: "--gateway",
@@ -67,14 +67,19 @@ const REPOSITORY_QUESTION: InitQuestion = InitQuestion {
 const LICENCE_PROMPT: &str = "Have you read and do you accept the licence of Proxmox VE? (yes/no) ";
 
 /// The values that only the user knows. One that is not given is empty, and becomes a finding.
+#[expect(clippy::struct_excessive_bools, reason = "each is an answer")]
 pub(crate) struct SiteAnswers {
     pub(crate) domain: String,
+    /// Whether the user has named the domain, or was asked for it.
+    pub(crate) is_domain_chosen: bool,
     pub(crate) mail: String,
     pub(crate) root_hash: String,
     /// `None` leaves the keys to the answer file.
     pub(crate) ssh_keys: Option<Vec<String>>,
     pub(crate) version: Option<ProxmoxVersion>,
     pub(crate) addresses: SiteAddresses,
+    /// Further keys of `[network]`.
+    pub(crate) lan: Vec<(&'static str, Value)>,
     pub(crate) names: NameAnswers,
     pub(crate) filesystem: SystemFilesystem,
     pub(crate) system_disk: SystemDiskRule,
@@ -150,11 +155,15 @@ fn resolve_all(
         String::new()
     };
     let domain = questions.answer(
-        &DOMAIN_QUESTION,
+        &InitQuestion {
+            default: Some(&domain::propose(&mail, args.gateway_vm.is_wanted())),
+            ..DOMAIN_QUESTION
+        },
         args.domain.as_deref(),
         domain_parser(target),
     )?;
     let mut addresses = resolve_network(questions, args)?;
+    let lan = args.lan.resolve(questions, addresses.router())?;
     let cluster_names = args.names.resolve(questions, &mut addresses)?;
     let (filesystem, system_disk) = resolve_system_disk(questions, args, target)?;
     let erases_data = system_disk.resolve_consent(questions, args.erase_data.as_deref())?;
@@ -179,11 +188,13 @@ fn resolve_all(
 
     Ok(SiteAnswers {
         domain,
+        is_domain_chosen: args.domain.is_some() || questions.is_interactive(),
         mail,
         root_hash,
         ssh_keys,
         version,
         addresses,
+        lan,
         names: cluster_names,
         filesystem,
         system_disk,
@@ -406,6 +417,9 @@ fn validate_options(args: &InitArgs, target: &SiteTarget) -> Result<()> {
     disk::ERASE_DATA_QUESTION.validate(args.erase_data.as_deref(), parse_yes_no)?;
     let (storage, _) = resolve_storages(&Prompter::Unattended, args, filesystem, target)?;
     resolve_repository(&Prompter::Unattended, args, &storage, target)?;
+    // Only the default of --dns depends on the router.
+    args.lan
+        .resolve(&Prompter::Unattended, [192, 0, 2, 1].into())?;
     args.names.validate()?;
     TIMEZONE_QUESTION.validate(args.timezone.as_deref(), |text| names.timezone(text))?;
     KEYBOARD_QUESTION.validate(args.keyboard.as_deref(), |text| names.keyboard(text))?;

@@ -7,6 +7,7 @@ use clap::Args;
 
 use super::automatic::AutomaticArgs;
 use super::gateway::GatewayVmArgs;
+use super::lan::LanArgs;
 use super::names::NameArgs;
 
 /// Arguments of `init`.
@@ -49,7 +50,10 @@ pub struct InitArgs {
     /// The administrator's mail address
     #[arg(long, value_name = "ADDRESS")]
     pub mail: Option<String>,
-    /// The DNS domain of the nodes [default: example.com]
+    /// The DNS domain of the nodes, which is permanent [default: that of the mail address]
+    ///
+    /// For a provider's address, as at gmail.com, the default is home.arpa. With --gateway-vm it is
+    /// cluster.DOMAIN, because that VM answers for all names in the domain.
     #[arg(long, value_name = "DOMAIN")]
     pub domain: Option<String>,
     /// The servers' default gateway, with the prefix length of their network
@@ -59,6 +63,9 @@ pub struct InitArgs {
     /// includes them, or else the highest addresses of the gateway's /24.
     #[arg(long, value_name = "ADDRESS/PREFIX")]
     pub gateway: Option<String>,
+    /// The VLAN, name servers and time servers.
+    #[command(flatten)]
+    pub(crate) lan: LanArgs,
     /// Names and addresses.
     #[command(flatten)]
     pub(crate) names: NameArgs,

@@ -10,12 +10,15 @@ use super::spellings::respell;
 use super::terminal::TerminalSession;
 
 /// The options whose questions are asked only on request, each with its name in the summary.
-const DETAILS: [(&str, &str); 14] = [
+const DETAILS: [(&str, &str); 17] = [
     ("--ssh-key", "SSH key for root"),
-    ("--domain", "DNS domain"),
+    ("--vlan", "VLAN of the LAN (permanent)"),
+    ("--dns", "name servers"),
+    ("--ntp", "time servers"),
     ("--vip", "address of the cluster (VIP)"),
     ("--names", "first server's name"),
     ("--erase-data", "erase a system disk that holds data"),
+    ("--backup-storage", "NAS for backups (else in the cluster)"),
     ("--repository", "package repository"),
     ("--timezone", "time zone"),
     ("--keyboard", "keyboard"),

@@ -108,6 +108,9 @@ fn site_template(given: &SiteAnswers) -> String {
     if let Some(repository) = &given.repository {
         site = set_in_section(&site, "proxmox", "repository", repository);
     }
+    for (key, value) in &given.lan {
+        site = set_in_section(&site, "network", key, value);
+    }
     site = given.names.apply_to(&site);
     site = set_in_section(&site, "install.disk", "erase_data", given.erases_data);
     site = admin_networks::apply_to(&site, &given.admin_networks);
@@ -140,6 +143,8 @@ mod tests {
         let mut addresses = SiteAddresses::for_gateway(gateway).unwrap();
         SiteAnswers {
             domain: "example.com".into(),
+            is_domain_chosen: true,
+            lan: Vec::new(),
             mail: "a@example.com".into(),
             root_hash: format!("$6$salt${}", "a".repeat(86)),
             names: NameArgs::default()

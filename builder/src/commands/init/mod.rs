@@ -15,10 +15,12 @@ mod args;
 mod automatic;
 mod dialogue;
 mod disk;
+mod domain;
 mod file;
 mod gateway;
 mod import;
 mod keys;
+mod lan;
 mod login_keys;
 mod names;
 mod network;
@@ -91,6 +93,12 @@ pub fn run(args: &mut InitArgs) -> Result<()> {
         return Err(unfinished_site_error(args, &given, &findings));
     }
 
+    if !given.is_domain_chosen {
+        log::info!(
+            "the nodes' domain will be {} for good, unless you change site.domain now",
+            given.domain
+        );
+    }
     if let Some(gateway) = &given.gateway
         && gateway.secret_line().is_none()
     {

@@ -79,9 +79,12 @@ fn init_explains_the_choice_and_asks_for_backups_but_not_for_a_gateway() {
     for answer in [
         "zfs-mirror\r",
         "ceph\r",
-        "nas\r",
-        "nfs=nas:/pve\r",
         "yes\r",
+        "\r",
+        "\r",
+        "\r",
+        "nas\r",
+        "nas:/pve\r",
         "\r",
         "none\r",
     ] {

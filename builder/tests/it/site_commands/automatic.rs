@@ -169,9 +169,9 @@ fn the_questions_for_proxmox_ve_9_name_the_price_of_its_ha() {
          --gateway 192.0.2.1/24 --system-disk first --timezone UTC --keyboard de"
     );
     let mut terminal = Terminal::of(dir.path(), &command);
-    terminal.take_defaults(5);
-    terminal.answer("any of them? yes or no [no]: ", "yes\r");
     terminal.take_defaults(4);
+    terminal.answer("any of them? yes or no [no]: ", "yes\r");
+    terminal.take_defaults(8);
     for prompt in ["view [", "[never]: ", "[ups]: ", "[yes]: "] {
         terminal.answer(prompt, "\r");
     }

@@ -134,15 +134,49 @@ fn the_users_own_key_is_offered_to_a_person_and_not_given_to_a_script() {
         ("3.2", "[~/.ssh/id_ecdsa.pub]: ", "\r", vec![classic]),
     ] {
         let mut terminal = Terminal::of(dir, &format!("{init} --proxmox-version {version}"));
-        terminal.answer("mail address: ", "a@example.com\r192.168.1.1/24\r");
-        let usual = if version == "9" { 6 } else { 5 };
+        terminal.answer("mail address: ", "a@example.com\r\r192.168.1.1/24\r");
+        let usual = if version == "9" { 5 } else { 4 };
         terminal.answer("252]: ", &"\r".repeat(usual));
         terminal.answer(".pub\r\n", "yes\r");
-        terminal.answer(offer, &[answer, &"\r".repeat(20)].concat());
+        terminal.answer(offer, &[answer, &"\r".repeat(24)].concat());
         assert!(terminal.end().contains("code 0\n"));
         assert_eq!(site_keys(dir), wanted);
     }
 
     Terminal::of(dir, &format!("{init} --mail a@example.com")).end();
     assert_eq!(site_keys(dir), [""; 0]);
+}
+
+#[test]
+fn a_script_names_the_vlan_and_the_servers_and_is_told_its_domain() {
+    let directory = tempfile::tempdir().unwrap();
+    let dir = directory.path();
+    let output = init_with(
+        dir,
+        "--vlan 20 --dns 10.0.0.2,10.0.0.3 --ntp 10.0.0.2,ntp.example.com",
+    );
+    let said = text(&output.stderr);
+    assert!(
+        said.contains("domain will be example.com for good"),
+        "{said}"
+    );
+    let network = cias_site::load(&dir.join("site.toml"))
+        .unwrap()
+        .site
+        .network;
+    assert_eq!((network.vlan, network.dns.len()), (Some(20), 2));
+    assert_eq!(network.ntp, ["10.0.0.2", "ntp.example.com"]);
+
+    for option in [
+        "--vlan 0",
+        "--dns dns.example.com",
+        "--dns 10.0.0.1,10.0.0.2,10.0.0.3,10.0.0.4",
+        "--ntp a,,b",
+    ] {
+        let empty = tempfile::tempdir().unwrap();
+        let output = init_with(empty.path(), option);
+        assert_eq!(output.status.code(), Some(3), "{output:?}");
+        assert!(text(&output.stderr).contains(&option[..5]), "{output:?}");
+        assert!(!empty.path().join("site.toml").exists());
+    }
 }

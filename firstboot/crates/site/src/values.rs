@@ -303,7 +303,7 @@ pub(crate) fn ups_name(text: &str) -> Validated<String> {
 }
 
 /// A time server by address or by name.
-pub(crate) fn time_server(text: &str) -> Validated<String> {
+pub fn time_server(text: &str) -> Validated<String> {
     host_or_label(text).map_err(|_| "an IPv4 address or a host name such as ntp.example.com".into())
 }
 

@@ -217,9 +217,8 @@ impl Importer<'_> {
             file.note("network", "nodes need fixed addresses in one subnet, and the file has none for them: give --gateway and --addresses, unless the default 10.0.0.0/8 is yours");
         }
 
-        if let Some(dns) = dns.filter(|dns| Some(*dns) != router) {
-            self.set("network", "dns", Value::from_iter([dns.to_string()]));
-        }
+        let dns = dns.filter(|dns| Some(*dns) != router);
+        fill_option(&mut self.args.lan.dns, dns.map(|dns| dns.to_string()));
         if let Some(nic) = nic {
             self.set("network", "ports.only", Value::from_iter([nic.to_string()]));
         }
