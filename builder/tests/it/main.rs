@@ -34,6 +34,7 @@ mod released;
 mod reset;
 mod secrets;
 mod server;
+mod servers_that_differ;
 mod site_commands;
 mod site_other_versions;
 mod site_questions;

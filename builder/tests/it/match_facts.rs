@@ -455,9 +455,9 @@ fn several_servers_get_a_line_each_and_one_refusal_sets_the_exit_code() {
     write("c.json", &facts(&[]));
     let (text, _) = run_match(0, dir.path(), &["a.json", "b.json"], "");
     let wanted = "\
-a.json: /dev/sda, 146.0 GB, model \"ST1000\", serial \"SERIAL-sda\"; 0 data disks; bond0 of eth0, eth1; the next free address and name, which the \
+a.json: /dev/sda, 146.0 GB, model \"ST1000\", serial \"SERIAL-sda\", with ext4; 0 data disks; bond0 of eth0, eth1; the next free address and name, which the \
 Master gives
-b.json: /dev/sda, 146.0 GB, model \"ST1000\", serial \"SERIAL-sda\"; 0 data disks; bond0 of eth0, eth1; the next free address and name, which the \
+b.json: /dev/sda, 146.0 GB, model \"ST1000\", serial \"SERIAL-sda\", with ext4; 0 data disks; bond0 of eth0, eth1; the next free address and name, which the \
 Master gives
 ";
 

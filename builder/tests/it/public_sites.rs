@@ -71,7 +71,7 @@ fn server_facts(disks: Disks, nic_count: u8) -> Value {
 }
 
 /// Writes the site file, with the secrets and the scripts that it names.
-fn write_site(directory: &Path, site: &str) {
+pub(crate) fn write_site(directory: &Path, site: &str) {
     let mut secrets = vec![SECRETS.to_owned()];
     for line in site.lines() {
         if let Some(script) = line.strip_prefix("script = ") {

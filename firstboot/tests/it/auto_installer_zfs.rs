@@ -322,3 +322,29 @@ fn the_real_label_of_a_replaced_half_has_the_pools_guid_and_marker() {
     assert_eq!(label.comment().as_deref(), Some(MARKER));
     assert_eq!(label.last_transaction(), Some(86));
 }
+
+#[test]
+fn a_servers_entry_gives_it_a_mirror_or_spares_its_second_disk() {
+    needs_root!();
+    let with_entry = |of_site: &str, serial: &str, own: &str| {
+        let server = new_server();
+        server.write("sys/class/dmi/id/product_serial", "OWN\n");
+        let entry = format!(
+            "[[nodes.machine]]\nserial = '{serial}'\ninstall.filesystem = '{own}'\ninstall.disk.pick = 'first'"
+        );
+        set_site(&server, BUILD, of_site, &entry);
+        server
+    };
+
+    let server = with_entry("zfs", "OWN", "zfs-mirror");
+    server.boot().assert_says(0, DONE);
+    assert!(has_marked_esp(&server, FIRST) && has_marked_esp(&server, SECOND));
+
+    let server = with_entry("zfs-mirror", "OWN", "zfs");
+    let spared = server.machine.fingerprint(SECOND);
+    server.boot().assert_says(0, DONE);
+    assert_eq!(server.machine.fingerprint(SECOND), spared);
+
+    let mistyped = with_entry("zfs-mirror", "0WN", "zfs");
+    boot_without_writes(&mistyped, AUTO).assert_says(REFUSED, "no entry of nodes.machine");
+}

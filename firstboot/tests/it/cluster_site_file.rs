@@ -10,7 +10,7 @@ use cias_cluster::ledger_store;
 use cias_election::founder::MachineId;
 use cias_election::founder::ledger::{LedgerEntry, LedgerState};
 use cias_site::former_defaults::KEEPING_LINE;
-use cias_site::{NodeIdentity, Site, installed};
+use cias_site::{DiskSelector, NodeIdentity, Site, installed};
 
 use crate::released::node_from_release;
 use crate::support::node::Node;
@@ -89,8 +89,35 @@ fn a_newcomer_keeps_what_cannot_change_and_what_spares_its_disks() {
     assert_eq!(site.power.minutes, 0, "{status}");
     assert!(!site.disks.enable && !site.moosefs.enable);
     assert_eq!(site.disks.wipe, "blank");
-    assert_eq!(site.disks.models, ["ST*"]);
+    assert_eq!(site.disks.models, [DiskSelector::Model("ST*".into())]);
     assert!(node.read("etc/cias/site.toml").contains("bnx2"));
+}
+
+#[test]
+fn a_newcomer_whose_entry_differs_from_the_clusters_takes_no_file_and_formats_nothing() {
+    let serial = node_from_release("node").read("sys/class/dmi/id/product_serial");
+    let serial = serial.trim();
+    let entry = |keys: &str| {
+        format!(
+            "[disks]\nfirst_setup_only = true\n[[networks]]\nname = 'a'\nvlan = 5\nsubnet = '172.16.0.0/16'\n\
+             [[nodes.machine]]\nserial = '{serial}'\naddress = '10.254.1.1'\n{keys}\n"
+        )
+    };
+    let (ssd, hdd) = ("disks.match = ['type=ssd']", "disks.match = ['type=hdd']");
+    for (own, cluster, is_taken) in [
+        (ssd, ssd, true),
+        ("", ssd, true),
+        (ssd, hdd, false),
+        (ssd, "", false),
+        ("other_addresses = ['172.16.9.9']", "", false),
+    ] {
+        let node = newcomer(&entry(own), &(entry(cluster) + NO_POWER_OFF));
+        let (site, status) = run(&node);
+        assert_eq!(site.power.minutes == 0, is_taken, "{own}: {status}");
+        for part in [DISKS_WAIT, "than its install media did"] {
+            assert_eq!(status.contains(part), !is_taken, "{own}: {status}");
+        }
+    }
 }
 
 #[test]

@@ -5,7 +5,6 @@ use std::fs;
 
 use cias_host::needs_root;
 use cias_machine::install::preinstall::disk_rules::DiskRules;
-use cias_machine::install::preinstall::system_disk_filter;
 use cias_machine::install::survey::Survey;
 use cias_machine::install::survey::forecast::forecast_install;
 use cias_platform::Platform;
@@ -31,7 +30,7 @@ fn assert_forecast_matches(machine: &Machine, survey: &Survey, more: &str) -> St
         .unwrap()
         .contains("cias.reinstall");
     let rules = DiskRules::new(Platform::Pve3, false, &site);
-    let foreseen = forecast_install(survey, system_disk_filter(&site, None), rules, reinstall);
+    let foreseen = forecast_install(survey, &site.install.disk, rules, reinstall);
     match (decide(machine), foreseen.system_disk) {
         (Ok(decided), Ok(chosen)) => {
             assert_eq!(

@@ -234,3 +234,131 @@ fn a_second_pool_of_the_same_name_is_named_in_a_warning() {
     assert_eq!(warnings.len(), 1, "{warnings:?}");
     assert!(warnings[0].contains("/dev/edb"), "{warnings:?}");
 }
+
+/// A server with blank disks that Ceph would accept. Each has its name as its serial number.
+fn server_with_disks(names: &[&str]) -> Machine {
+    let mut machine = server();
+    for name in names {
+        machine.add(name, 6 * GIB, |_| ());
+        let question = format!("udevadm info --query=property --path=/sys/block/{name}");
+        machine
+            .answers
+            .push((question, 0, format!("ID_SERIAL_SHORT={name}\n")));
+    }
+    cluster::put(
+        &machine.root().join("etc/pve/nodes/a/qemu-server/120.conf"),
+        "",
+    );
+    symlink("nodes/a", machine.root().join("etc/pve/local")).unwrap();
+    machine
+}
+
+/// A site that gives the disks with these serial numbers to Ceph and to the pool, whatever they hold.
+fn site_with_both(ceph: &[&str], pool: &[&str], more: &str) -> Site {
+    let list = |names: &[&str]| Vec::from_iter(names.iter().map(|it| format!("serial={it}")));
+    crate::support::node::site_with(&format!(
+        "[moosefs]\nenable = false\n[ceph]\nenable = true\n[disks]\nwipe = 'all'\n\
+         zfs_pool = 'single'\nmatch = {:?}\nzfs_match = {:?}\n{more}",
+        list(ceph),
+        list(pool)
+    ))
+}
+
+/// The serial numbers of the disks that the node has released for an OSD.
+fn given_to_ceph(machine: &Machine) -> Vec<String> {
+    let record = fs::read(machine.root().join("var/lib/cias/disks.json")).unwrap();
+    let record: serde_json::Value = serde_json::from_slice(&record).unwrap();
+    let disks = record["osd_disks"].as_array().into_iter().flatten();
+    disks
+        .map(|it| it["disk"]["serial"].as_str().unwrap().to_owned())
+        .collect()
+}
+
+#[test]
+fn ceph_and_the_pool_each_get_their_disk_and_a_disk_in_both_lists_goes_to_neither() {
+    needs_root!();
+    let machine = server_with_disks(&["eda", "edb", "edc", "edd"]);
+    pool_appears_with(&machine, "pvesh");
+    let (_, warnings) = boot(
+        &machine,
+        &site_with_both(&["eda", "edb"], &["edb", "edc"], ""),
+    );
+    assert_eq!(given_to_ceph(&machine), ["eda"]);
+    assert_eq!(
+        take_calls(&machine)[0],
+        format!("{CREATE} single --devices /dev/edc")
+    );
+    let [warning] = &warnings[..] else {
+        panic!("{warnings:?}")
+    };
+    assert!(warning.contains("/dev/edd") && warning.contains("does not name it"));
+
+    let site = site_with_both(&["eda", "edb"], &["edb", "edc"], "");
+    let disks = DataDisks::new(&site).with_extra_devices(machine.names());
+    let list = disks.list(&machine.system()).unwrap().to_string();
+    let row = list.lines().find(|line| line.starts_with("/dev/edb"));
+    assert!(row.unwrap().contains("is in both"), "{list}");
+}
+
+#[test]
+fn changed_keys_hand_no_disk_to_the_other_storage_even_during_the_first_setup() {
+    needs_root!();
+    for has_label in [false, true] {
+        // The power fails after Ceph has got its disk, and while the pool is being made.
+        let mut machine = server_with_disks(&["eda", "edb"]);
+        machine.errors = vec![("pvesh".into(), ErrorClass::Interrupted)];
+        let site = site_with_both(&["eda"], &["edb"], "");
+        let step = DataDisks::new(&site).with_extra_devices(machine.names());
+        step.apply(&machine.system()).unwrap_err();
+        machine.errors.clear();
+        take_calls(&machine);
+        if has_label {
+            let mut device = File::options()
+                .write(true)
+                .open(machine.device("edb"))
+                .unwrap();
+            put_label(&mut device, 7, Some("the administrator's"));
+            device.sync_all().unwrap();
+            fs::remove_file(machine.root().join("var/lib/cias/formatting.json")).unwrap();
+        }
+
+        pool_appears_with(&machine, "pvesh");
+        boot(&machine, &site_with_both(&["edb"], &["eda"], ""));
+        assert_eq!(given_to_ceph(&machine), ["eda"]);
+        let wanted = (!has_label).then(|| format!("{CREATE} single --devices /dev/edb"));
+        assert_eq!(take_calls(&machine).into_iter().next(), wanted);
+    }
+}
+
+#[test]
+fn a_servers_entry_chooses_its_disks_and_a_server_without_one_formats_none() {
+    needs_root!();
+    let keys = "disks.match = ['serial=edd']\ndisks.zfs_match = ['serial=edb', 'serial=edc']\n\
+                disks.zfs_pool = 'mirror'\n";
+    let site = |serial: &str| {
+        let entry = format!("[[nodes.machine]]\nserial = '{serial}'\n{keys}");
+        site_with_both(&["eda"], &["edb"], &entry)
+    };
+
+    let machine = server_with_disks(&["eda", "edb", "edc", "edd"]);
+    pool_appears_with(&machine, "pvesh");
+    boot(&machine, &site("S1"));
+    assert_eq!(given_to_ceph(&machine), ["edd"]);
+    assert_eq!(
+        take_calls(&machine)[0],
+        format!("{CREATE} mirror --devices /dev/edb,/dev/edc")
+    );
+
+    // Without the entry, the site's own keys would give the spared disk to Ceph.
+    boot(&machine, &site_with_both(&["eda"], &["edb"], ""));
+    assert_eq!(given_to_ceph(&machine), ["edd"]);
+
+    let machine = server_with_disks(&["eda", "edb"]);
+    let (_, warnings) = boot(&machine, &site("Sl"));
+    assert_eq!(given_to_ceph(&machine), [""; 0]);
+    assert_eq!(take_calls(&machine), [""; 0]);
+    assert!(
+        warnings[0].contains("none matches this server"),
+        "{warnings:?}"
+    );
+}

@@ -11,7 +11,7 @@ use anyhow::Result;
 use cias_host::outcome::ErrorClass;
 use cias_site::{Finding, LoadedSite};
 use clap::Args;
-pub(super) use plan::SitePlan;
+pub(super) use plan::{SitePlan, describe_node};
 use serde_json::json;
 pub(super) use warnings::{NO_GATEWAY_PASSWORD, about_ceph};
 

@@ -87,6 +87,8 @@ pub(crate) struct ListedServer {
     pub(crate) priority: Option<u8>,
     /// Which disk becomes the system's.
     pub(crate) disk: DiskFilter,
+    /// The addresses in the further networks, if the entry fixes the one in the LAN.
+    other_addresses: Vec<Ipv4Addr>,
 }
 
 impl SitePlan {
@@ -106,16 +108,20 @@ impl SitePlan {
 
         let server = |machine: &MachineEntry| {
             let founder = is_founder(&machine);
+            let identity = if founder {
+                Some(site.founder_identity(Some(machine)))
+            } else {
+                site.entry_identity(machine)
+            };
             ListedServer {
                 matched_by: describe_hardware_id(machine.mac.as_deref(), machine.serial.as_deref())
                     .unwrap_or_default(),
                 founder,
                 name: machine.name.clone(),
-                identity: if founder {
-                    Some(site.founder_identity(Some(machine)))
-                } else {
-                    site.entry_identity(machine)
-                },
+                other_addresses: identity
+                    .as_ref()
+                    .map_or_default(|it| site.other_addresses_of(it.address)),
+                identity,
                 identity_as_founder: site.founder_identity(Some(machine)),
                 priority: machine.priority.or(site.role.priority),
                 disk: machine
@@ -274,11 +280,29 @@ impl SitePlan {
                 nas.address
             );
         }
-        text.extend(
-            self.machines
-                .iter()
-                .map(|server| server.line(founder, site)),
-        );
+        text + &self.server_lines(site, family)
+    }
+
+    /// The lines on the servers that have an entry.
+    fn server_lines(&self, site: &Site, family: &dyn Family) -> String {
+        let mut text = String::new();
+        for (server, entry) in self.machines.iter().zip(&site.nodes.machine) {
+            let own = site.for_server(Some(entry));
+            text += &server.line(&self.founder, &own);
+            if entry.filesystem.is_some() {
+                let _ = writeln!(
+                    text,
+                    "          its system gets {}",
+                    family.system_filesystem(&own)
+                );
+            }
+            if !entry.disks.is_empty() {
+                let _ = writeln!(text, "          its data: {}", describe_data_disks(&own));
+            }
+        }
+        if site.has_entry_with_data_disks() {
+            text += "machine   any other: formats no data disk, because it has no entry\n";
+        }
         text
     }
 }
@@ -400,7 +424,7 @@ impl ListedServer {
     /// The server's line in the plan.
     fn line(&self, founder: &FounderPlan, site: &Site) -> String {
         let identity = match (&self.identity, &self.name) {
-            (Some(identity), _) => format!("{} at {}", identity.fqdn, identity.address),
+            (Some(identity), _) => describe_node(identity, &self.other_addresses),
             (None, Some(name)) => format!("{name} at the next free address"),
             (None, None) => "the next free address and name".into(),
         };
@@ -424,6 +448,17 @@ impl ListedServer {
             self.matched_by, elected_identity
         )
     }
+}
+
+/// A node's name and all its addresses.
+pub(crate) fn describe_node(identity: &NodeIdentity, other_addresses: &[Ipv4Addr]) -> String {
+    let addresses = [&[identity.address], other_addresses].concat();
+    format!("{} at {}", identity.fqdn, join(&addresses, " and "))
+}
+
+fn join(items: &[impl ToString], separator: &str) -> String {
+    let texts: Vec<String> = items.iter().map(ToString::to_string).collect();
+    texts.join(separator)
 }
 
 /// A line for each of these settings that the site has.
@@ -469,8 +504,7 @@ fn nics_line(rules: &NicRules) -> String {
         ("but not", &rules.except),
     ] {
         if !marks.is_empty() {
-            let marks: Vec<String> = marks.iter().map(ToString::to_string).collect();
-            exceptions.push(format!("{word} {}", marks.join(", ")));
+            exceptions.push(format!("{word} {}", join(marks, ", ")));
         }
     }
     if exceptions.is_empty() {
@@ -555,19 +589,24 @@ fn describe_data_disks(site: &Site) -> String {
     let chosen = if disks.models.is_empty() {
         "every other disk".into()
     } else {
-        format!("other disks of {}", disks.models.join(", "))
+        format!("other disks of {}", join(&disks.models, ", "))
     };
     let formatted = match disks.wipe.as_str() {
         "blank" => "blank ones only",
         "foreign" => "also those with foreign data",
         _ => "all that are not in use",
     };
-    let when = if disks.zfs_pool.is_some() {
-        "once, for the ZFS pool"
-    } else if disks.first_setup_only || site.install.filesystem.is_mirror() {
-        "at a server's first setup"
-    } else {
-        "at every boot"
+    let when = match disks.zfs_pool {
+        Some(layout) if !disks.zfs_match.is_empty() => &format!(
+            "once, for Ceph, and likewise those of {} for the ZFS pool on {}",
+            join(&disks.zfs_match, ", "),
+            layout.describe()
+        ),
+        Some(layout) => &format!("once, for the ZFS pool on {}", layout.describe()),
+        None if disks.first_setup_only || site.install.filesystem.is_mirror() => {
+            "at a server's first setup"
+        }
+        None => "at every boot",
     };
     let volume = disks.system_volume_gib.map_or(String::new(), |gib| {
         format!("{gib} GiB of the system disk, which a reinstallation erases, and ")

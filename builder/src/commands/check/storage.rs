@@ -1,7 +1,6 @@
 //! Says in words where a site keeps its guests' disks, and when and where it backs them up. Pure.
 
 use cias_gateway::vm::GATEWAY_VM_ID;
-use cias_site::zfs_pool::ZFS_POOL;
 use cias_site::{Site, ceph};
 
 use crate::payload::shipped::PackageSelection;
@@ -19,12 +18,20 @@ const WEEKDAYS: [&str; 7] = [
 /// The plan's lines on the shared storage and the backups.
 pub(super) fn to_text(site: &Site, selection: &PackageSelection) -> String {
     let has_moosefs = site.moosefs.enable && selection.has_moosefs() && selection.has_keepalived();
-    let storage = match site.moosefs.goal {
-        _ if site.ceph.enable => format!("{} (Ceph), with 3 copies on different nodes", ceph::POOL),
-        _ if let Some(layout) = site.disks.zfs_pool => format!(
-            "{ZFS_POOL} (ZFS), on {} in each node; another node has only what you replicate",
+    let pool = site.disks.zfs_pool.map(|layout| {
+        format!(
+            "{} (ZFS), on {} in each node; another node has only what you replicate",
+            site.zfs_storage(),
             layout.describe()
+        )
+    });
+    let storage = match site.moosefs.goal {
+        _ if site.ceph.enable => format!(
+            "{} (Ceph), with 3 copies on different nodes{}",
+            ceph::POOL,
+            pool.map_or_default(|pool| format!("\nstorage   {pool}"))
         ),
+        _ if let Some(pool) = pool => pool,
         _ if !has_moosefs => "neither MooseFS nor Ceph".to_owned(),
         1 => "a_mfs (MooseFS), with 1 copy, so a failed disk loses data".to_owned(),
         copies => format!("a_mfs (MooseFS), with {copies} copies on different nodes"),

@@ -34,6 +34,15 @@ pub(crate) fn about_servers(
     }
 
     for (index, machine) in machines.iter().enumerate() {
+        let is_zfs = loaded.site.install.filesystem.is_zfs();
+        if machine.filesystem.is_some_and(|own| own.is_zfs() != is_zfs) {
+            warn(
+                &format!("nodes.machine[{index}].install.filesystem"),
+                "nodes.machine.install.filesystem",
+                "the cluster gets only its founder's storage on the system disk, local-lvm or \
+                 local-zfs: add the other with `pvesm`, and limit each to its nodes",
+            );
+        }
         if machine.disk.as_ref().is_some_and(DiskFilter::has_no_rule) {
             warn(
                 &format!("nodes.machine[{index}].install.disk"),

@@ -2,23 +2,25 @@
 //! Pure. The decisions are made by the same functions that the installer and the node use.
 
 use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
 
 use anyhow::{Context, Result};
+use cias_machine::data_disks::decide::selects;
 use cias_machine::data_disks::{self, DataDiskPolicy, DiskVerdict, PlannedDisk};
 use cias_machine::eligibility::{PINNED_PRIORITY, eligibility};
 use cias_machine::facts::disks::{Disk, DiskSignatures, SYSTEM_VOLUME_PATH};
 use cias_machine::facts::{Hardware, Nic, ServerFacts, minimum};
-use cias_machine::install::preinstall;
 use cias_machine::install::preinstall::disk_rules::DiskRules;
 use cias_machine::install::preinstall::preconditions;
 use cias_machine::install::survey::forecast::ChosenDisks;
 use cias_machine::install::survey::{Survey, forecast};
 use cias_platform::Platform;
-use cias_site::{HardwareId, NodeIdentity, Site, installed};
+use cias_site::{HardwareId, MachineEntry, NodeIdentity, Site, installed};
 use serde::Serialize;
 
 use super::ceph::CephForecast;
 use super::uncertainties;
+use crate::source::family;
 
 /// What would happen on one server.
 #[derive(Debug, Serialize)]
@@ -33,10 +35,14 @@ pub(crate) struct ServerForecast {
     /// The other disk of a mirror.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) second_system: Option<SystemDiskForecast>,
+    /// The file system of the system disk.
+    pub(crate) filesystem: String,
     /// A sentence for each disk: chosen, or why not.
     pub(crate) disks: Vec<String>,
     /// What happens to the other disks at the first boot.
     pub(crate) data: Vec<DataDiskForecast>,
+    /// A sentence for each selector in the server's entry that matches none of those disks.
+    pub(crate) unmatched_disks: Vec<String>,
     /// The site uses `MooseFS`, and this server would be installed without a disk for it.
     pub(crate) lacks_data_disk: bool,
     /// Only in a site with Ceph, and for a server that would be installed.
@@ -49,6 +55,8 @@ pub(crate) struct ServerForecast {
     pub(crate) unmatched_ports: Vec<String>,
     /// Address and names, if the site file fixes them.
     pub(crate) node: Option<NodeIdentity>,
+    /// That node's addresses in the further networks.
+    pub(crate) other_addresses: Vec<Ipv4Addr>,
     /// The host name in the server's entry.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) name: Option<String>,
@@ -81,6 +89,7 @@ pub(crate) struct SystemDiskForecast {
 
 /// A disk that is not the system's.
 #[derive(Debug, Serialize)]
+#[expect(clippy::struct_excessive_bools, reason = "each is a field of the JSON")]
 pub(crate) struct DataDiskForecast {
     /// Device, size, model and serial number.
     pub(crate) name: String,
@@ -91,6 +100,9 @@ pub(crate) struct DataDiskForecast {
     /// Whether the disk becomes or stays an OSD of Ceph.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) osd: bool,
+    /// Whether the disk goes into a new ZFS pool.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) zfs_pool: bool,
     /// The mount point; `None` for an OSD or a disk of the ZFS pool, and if the disk is left alone.
     #[serde(rename = "point")]
     pub(crate) mount_point: Option<String>,
@@ -148,11 +160,13 @@ impl ServerForecast {
             .matching_entry(&hardware_id)
             .with_context(|| facts.clone())?;
 
-        let filter = preinstall::system_disk_filter(site, entry);
+        let has_entry = preconditions::check_has_entry(site, entry);
+        let site = &site.for_server(entry);
+        let filter = &site.install.disk;
         let rules = DiskRules::new(platform, survey.installer.by_uefi, site);
         let foreseen = forecast::forecast_install(survey, filter, rules, reinstall);
-        let (system, refusal) = match foreseen
-            .system_disk
+        let (system, refusal) = match has_entry
+            .and(foreseen.system_disk)
             .and_then(|disk| preconditions::check_has_nic(&server_facts).map(|()| disk))
         {
             Ok(disk) => (Some(disk), None),
@@ -194,6 +208,13 @@ impl ServerForecast {
                 serial: hardware.serial.clone(),
             },
             refusal,
+            filesystem: family::of_version(platform.site_version())
+                .system_filesystem(site)
+                .to_owned(),
+            unmatched_disks: entry.map_or_default(|entry| unmatched_disks(entry, &items)),
+            other_addresses: node
+                .as_ref()
+                .map_or_default(|node| site.other_addresses_of(node.address)),
             disks: foreseen
                 .table
                 .iter()
@@ -271,6 +292,20 @@ fn plan_data_disks(
         data_disks::pool::choose_members(&mut items, layout);
     }
     items
+}
+
+/// Nothing is known about the data disks of a server whose `plan` is empty, because it is refused.
+fn unmatched_disks(entry: &MachineEntry, plan: &[PlannedDisk]) -> Vec<String> {
+    let mut sentences = Vec::new();
+    for selector in entry.disks.models.iter().chain(&entry.disks.zfs_match) {
+        let is_match = |it: &PlannedDisk| !it.disk.system && selects(selector, &it.disk);
+        if !plan.is_empty() && !plan.iter().any(is_match) {
+            sentences.push(format!(
+                "{selector} in nodes.machine.disks matches no data disk"
+            ));
+        }
+    }
+    sentences
 }
 
 /// The system volume as the installer leaves it.
@@ -361,7 +396,8 @@ impl DataDiskForecast {
             name: item.disk.describe(),
             rotational: item.disk.rotational,
             formatted,
-            osd: keeps_osd || (site.ceph.enable && formatted),
+            osd: keeps_osd || (site.ceph.enable && formatted && !item.is_for_pool),
+            zfs_pool: formatted && item.is_for_pool,
             mount_point: item.mount_point(),
             reason,
         })

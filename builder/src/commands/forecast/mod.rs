@@ -15,7 +15,7 @@ use cias_host::text::lines;
 use cias_machine::install::site_check;
 use cias_site::Site;
 use clap::Args;
-use machine::{DataDiskForecast, ServerForecast};
+use machine::ServerForecast;
 use serde_json::json;
 
 use crate::formats::iso9660::IsoImage;
@@ -27,8 +27,8 @@ use crate::source::secrets::SecretsArgs;
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 Exit codes: 0 it would install, on each machine; 3 the site file or the facts
-can't be used; 5 the installer would refuse one, or Ceph could not work, for the
-reason that is shown.
+can't be used; 5 the installer would refuse one, one lacks a data disk that its
+entry names, or Ceph could not work, for the reason that is shown.
 
 Examples:
   cias facts --json >facts.json
@@ -121,12 +121,15 @@ pub(crate) fn run(args: &MatchArgs) -> Result<()> {
 
     warn_of_missing_storage(&machines, &loaded.site);
     if loaded.site.moosefs.enable || loaded.site.ceph.enable {
-        warn_of_mixed_disks(&machines);
-    } else if loaded.site.disks.zfs_pool.is_some() {
+        warn_of_mixed_disks(&machines, false);
+    }
+    if loaded.site.disks.zfs_pool.is_some() {
         // Each server has a pool of its own.
-        machines.chunks(1).for_each(warn_of_mixed_disks);
+        machines
+            .chunks(1)
+            .for_each(|it| warn_of_mixed_disks(it, true));
         for machine in machines.iter().filter(|it| it.refusal.is_none()) {
-            if !machine.data.iter().any(DataDiskForecast::is_used) {
+            if !machine.data.iter().any(|disk| disk.zfs_pool) {
                 log::warn!("{}: no disk would go into a new ZFS pool", machine.facts);
             }
         }
@@ -142,6 +145,12 @@ pub(crate) fn run(args: &MatchArgs) -> Result<()> {
             "{}: the installer would refuse, for the reason that is marked REFUSED",
             refused.join(", ")
         )));
+    }
+    if let Some(machine) = machines.iter().find(|it| !it.unmatched_disks.is_empty()) {
+        let why = machine.unmatched_disks.join("; ");
+        return Err(
+            ErrorClass::Refused.error(format!("{}: {why}: correct its entry", machine.facts))
+        );
     }
     if loaded.site.ceph.enable {
         ceph::require_usable(&machines)?;
@@ -166,10 +175,13 @@ fn warn_of_missing_storage(machines: &[ServerForecast], site: &Site) {
 }
 
 /// MooseFS, Ceph and ZFS spread their data over all data disks, whatever their speed.
-fn warn_of_mixed_disks(machines: &[ServerForecast]) {
+fn warn_of_mixed_disks(machines: &[ServerForecast], in_zfs_pool: bool) {
     let example = |rotational: bool| {
         machines.iter().find_map(|machine| {
-            let mut used = machine.data.iter().filter(|disk| disk.is_used());
+            let mut used = machine
+                .data
+                .iter()
+                .filter(|disk| disk.is_used() && disk.zfs_pool == in_zfs_pool);
             let disk = used.find(|disk| disk.rotational == rotational)?;
             Some(format!("{}: {}", machine.facts, disk.name))
         })

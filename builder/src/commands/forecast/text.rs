@@ -3,6 +3,7 @@
 use cias_host::text;
 
 use super::machine::{MasterForecast, NicForecast, ServerForecast};
+use crate::commands::check::describe_node;
 
 pub(crate) fn format_forecasts(machines: &[ServerForecast]) -> String {
     let lines = match machines {
@@ -29,8 +30,9 @@ fn summary(machine: &ServerForecast) -> Vec<String> {
                 .as_ref()
                 .map_or_default(|second| format!(", mirrored on {}", second.name));
             format!(
-                "{}{mirror}; {data} data {disks}; bond0 of {}; {}",
+                "{}{mirror}, with {}; {data} data {disks}; bond0 of {}; {}",
                 system.name,
+                machine.filesystem,
                 names.join(", "),
                 describe_identity(machine)
             )
@@ -76,6 +78,9 @@ fn full_report(machine: &ServerForecast) -> Vec<String> {
             .as_ref()
             .map_or_default(|what| format!(", which holds {what}"));
         lines.push(format!("system    ALL DATA ON {name}{holds} WOULD BE LOST"));
+    }
+    if machine.system.is_some() {
+        lines.push(format!("system    it would get {}", machine.filesystem));
     }
     for group in machine.system.iter().flat_map(|system| &system.groups) {
         lines.push(format!(
@@ -125,12 +130,16 @@ fn full_report(machine: &ServerForecast) -> Vec<String> {
 
 fn warnings(machine: &ServerForecast) -> impl Iterator<Item = &String> {
     let about_ceph = machine.ceph.iter().flat_map(|ceph| &ceph.warnings);
-    machine.unmatched_ports.iter().chain(about_ceph)
+    let unmatched = machine
+        .unmatched_ports
+        .iter()
+        .chain(&machine.unmatched_disks);
+    unmatched.chain(about_ceph)
 }
 
 fn describe_identity(machine: &ServerForecast) -> String {
     match (&machine.node, &machine.name) {
-        (Some(identity), _) => format!("{} at {}", identity.fqdn, identity.address),
+        (Some(identity), _) => describe_node(identity, &machine.other_addresses),
         (None, Some(name)) => format!("{name} at the next free address, which the Master gives"),
         (None, None) => "the next free address and name, which the Master gives".to_owned(),
     }

@@ -4,7 +4,7 @@ use anyhow::{Context, Result, ensure};
 use cias_machine::install::preinstall::choose::glob_matches;
 use cias_site::values::wwn_digits;
 use cias_site::zfs_pool::PoolLayout;
-use cias_site::{DiskFilter, Site};
+use cias_site::{DiskFilter, DiskSelector, Site};
 
 use super::server::needs_full_size_master;
 use crate::qemu::escape;
@@ -127,7 +127,8 @@ fn device_path(bus: DiskBus, position: u8) -> String {
 }
 
 /// The disks of the server `number`, in the order in which the kernel names them.
-pub(super) fn plan_disks(site: &Site, filter: &DiskFilter, number: usize) -> Result<Vec<DiskPlan>> {
+pub(super) fn plan_disks(site: &Site, number: usize) -> Result<Vec<DiskPlan>> {
+    let filter = &site.install.disk;
     ensure!(
         filter.id_serial.is_none(),
         "no disk of QEMU fits its install.disk.id_serial, which udev derives from the hardware"
@@ -164,31 +165,52 @@ pub(super) fn plan_disks(site: &Site, filter: &DiskFilter, number: usize) -> Res
         }
     }
 
-    let data_disks: &[&str] = match site.disks.zfs_pool {
-        _ if site.disks.system_volume_gib.is_some() => &[],
-        Some(PoolLayout::Mirror) => &["DATA", "DATA2"],
-        _ => &["DATA"],
+    let config = &site.disks;
+    let pool_size = 1 + usize::from(config.zfs_pool == Some(PoolLayout::Mirror));
+    let groups: &[_] = match &config.zfs_match[..] {
+        _ if config.system_volume_gib.is_some() => &[],
+        _ if !config.enable => &[("DATA", &[][..], 1)],
+        [] => &[("DATA", &config.models[..], pool_size)],
+        of_pool => &[
+            ("DATA", &config.models[..], 1),
+            ("POOL", of_pool, pool_size),
+        ],
     };
-    for name in data_disks {
-        let mut disk = DiskPlan::new(
-            DiskRole::Data,
-            u64::from(DISK_GIB) << 30,
-            format!("TRY{number}-{name}"),
-        );
-        disk.model = site
-            .disks
-            .models
-            .iter()
-            .map(|it| example_of(it))
-            .min_by_key(String::len)
-            .filter(|_| site.disks.enable);
-        disks.push(
-            disk.placed("*", &disks)
-                .context("no disk of QEMU fits disks.match: a model has up to 16 characters")?,
-        );
+    for &(name, selectors, count) in groups {
+        for (index, suffix) in ["", "2"].into_iter().enumerate().take(count) {
+            let serial = format!("TRY{number}-{name}{suffix}");
+            let disk = data_disk(serial, selectors, index, &disks);
+            disks.push(
+                disk.context("no disk of QEMU fits disks.match: a model has up to 16 characters")?,
+            );
+        }
     }
     disks.sort_by_key(|disk| (disk.bus, disk.position));
     Ok(disks)
+}
+
+/// The data disk number `index` among those that fit `selectors`. Of QEMU's disks, Linux takes one
+/// on SCSI for a hard disk, and one on NVMe for an SSD.
+fn data_disk(
+    serial: String,
+    selectors: &[DiskSelector],
+    index: usize,
+    others: &[DiskPlan],
+) -> Option<DiskPlan> {
+    let mut disk = DiskPlan::new(DiskRole::Data, u64::from(DISK_GIB) << 30, serial);
+    let mut selectors = selectors.to_vec();
+    selectors.sort_by_key(|it| example_of(&it.to_string()).len());
+
+    let mut path = "*";
+    let is_serial = matches!(selectors.first(), Some(DiskSelector::Serial(_)));
+    match selectors.get(if is_serial { index } else { 0 }) {
+        Some(DiskSelector::Model(pattern)) => disk.model = Some(example_of(pattern)),
+        Some(DiskSelector::Serial(number)) => disk.serial.clone_from(number),
+        Some(DiskSelector::HardDisk) => path = "/dev/sd*",
+        Some(DiskSelector::Ssd) => path = "/dev/nvme*",
+        None => {}
+    }
+    disk.placed(path, others)
 }
 
 fn system_disk_bytes(site: &Site, filter: &DiskFilter) -> u64 {

@@ -100,12 +100,11 @@ pub(super) fn plan_servers(site: &Site, args: &TryArgs) -> Result<Vec<ServerPlan
         let refuse = |error| {
             ErrorClass::BadInput.error(format!("server {number}: {error}: {CHANGE_A_COPY}"))
         };
-        let filter = entry.disk.as_ref().unwrap_or(&site.install.disk);
         plans.push(ServerPlan {
             number,
             identity: entry.mac.clone().unwrap_or(serial),
             board,
-            disks: plan_disks(site, filter, number).map_err(refuse)?,
+            disks: plan_disks(&site.for_server(Some(&entry)), number).map_err(refuse)?,
             nics: plan_nics(site, &entry, number, &mut used_macs).map_err(refuse)?,
         });
     }

@@ -103,7 +103,7 @@ impl Site {
 
     /// The address in Ceph's network of the node that has `lan_address`.
     pub fn ceph_address_of(&self, lan_address: Ipv4Addr) -> Ipv4Addr {
-        self.ceph_network().with_host_part_of(lan_address)
+        self.address_in(self.ceph_network(), lan_address)
     }
 
     /// The value for `pveceph install --repository`. A new server has no subscription, so

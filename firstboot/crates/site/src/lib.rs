@@ -10,6 +10,7 @@ mod builtin;
 pub mod ceph;
 pub mod changes;
 pub mod decode;
+mod disk_selector;
 pub mod document;
 pub mod findings;
 pub mod former_defaults;
@@ -32,6 +33,7 @@ pub mod redact;
 pub mod region;
 pub mod schema;
 mod secrets;
+mod server;
 mod shown;
 mod source;
 mod status_page;
@@ -50,6 +52,7 @@ use std::ops::RangeInclusive;
 
 pub use address::{HardwareId, NodeIdentity, is_placeholder, web_console_url};
 pub use api_user::ApiUserConfig;
+pub use disk_selector::DiskSelector;
 pub use findings::Finding;
 pub use given_secrets::GivenSecrets;
 pub use guests::{GuestsConfig, MIN_TAKEOVER_SECONDS, RestoreTime};
@@ -63,6 +66,7 @@ pub use proxmox::{ProxmoxConfig, ProxmoxVersion};
 pub use range::AddressRange;
 pub use read::defaults;
 use serde::Serialize;
+pub use server::ServerDisks;
 pub use shown::{Disclosure, describe_value, escape_invisible};
 pub use status_page::{STATUS_PAGE_PORT, StatusPageConfig};
 pub use system_filesystem::{SystemFilesystem, ZfsOptions};
@@ -287,6 +291,15 @@ pub struct MachineEntry {
     pub priority: Option<u8>,
     /// Overrides `[install.disk]`.
     pub disk: Option<DiskFilter>,
+    /// Overrides `install.filesystem`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub filesystem: Option<SystemFilesystem>,
+    /// Overrides keys of `[disks]`.
+    #[serde(skip_serializing_if = "ServerDisks::is_empty")]
+    pub disks: ServerDisks,
+    /// The server's addresses in further networks. Each network has its own copy, and serialises it.
+    #[serde(skip)]
+    pub other_addresses: Vec<Ipv4Addr>,
     /// This server's own choice of NICs for bond0.
     #[serde(skip_serializing_if = "ServerNicRules::is_empty")]
     pub ports: ServerNicRules,
@@ -411,8 +424,14 @@ pub struct DisksConfig {
     pub first_setup_only: bool,
     /// `blank`, `foreign` or `all`.
     pub wipe: String,
-    /// Patterns with `*` and `?` for the models of data disks; an empty list matches all.
-    pub models: Vec<String>,
+    /// The selectors of `disks.match`; an empty list matches all.
+    pub models: Vec<DiskSelector>,
+    /// The disks of the ZFS pool. Empty unless the site has both Ceph and a pool.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub zfs_match: Vec<DiskSelector>,
+    /// Set by [`Site::for_server`] if other servers' entries choose data disks, and this one has none.
+    #[serde(skip)]
+    pub lacks_entry: bool,
     /// Bytes per inode.
     pub inode_ratio: u32,
     /// Size of the journal in MiB, at most.

@@ -28,6 +28,9 @@ pub struct ExtraNetwork {
     pub mtu: u16,
     /// Without a subnet, the nodes have no address in the network.
     pub subnet: Option<Network>,
+    /// The addresses in the subnet that servers' entries fix, by their addresses in the LAN.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    fixed_addresses: BTreeMap<Ipv4Addr, Ipv4Addr>,
     /// Sorted.
     pub carries: Vec<Traffic>,
     /// The number of the network's bond, which is 0 for the LAN's. Networks with the same `ports`
@@ -82,9 +85,33 @@ impl ExtraNetwork {
         self.carries.contains(&traffic)
     }
 
-    /// The address in this network of the node that has `lan_address`.
+    /// The address in this network of the node that has `lan_address`: the one in its entry, or else
+    /// the one that ends alike. Nothing else derives such an address.
     pub fn address_of(&self, lan_address: Ipv4Addr) -> Option<Ipv4Addr> {
-        Some(self.subnet?.with_host_part_of(lan_address))
+        let subnet = self.subnet?;
+        let fixed = self.fixed_addresses.get(&lan_address).copied();
+        Some(fixed.unwrap_or(subnet.base | (lan_address & !subnet.mask())))
+    }
+
+    /// Why the nodes with these `lan_addresses` cannot each have their own address in this network.
+    pub fn address_clash(&self, lan_addresses: &BTreeSet<Ipv4Addr>) -> Option<String> {
+        let subnet = self.subnet?;
+        let mut owners = BTreeMap::new();
+        for node in lan_addresses {
+            let address = self.address_of(*node)?;
+            if !subnet.has_host_address(address) {
+                return Some(format!(
+                    "in {subnet}, the node {node} would get the reserved address {address}"
+                ));
+            }
+            let previous = owners.insert(address, node);
+            if let Some(other) = previous {
+                return Some(format!(
+                    "in {subnet}, the nodes {other} and {node} would both get {address}"
+                ));
+            }
+        }
+        None
     }
 
     pub fn bond(&self) -> String {
@@ -108,6 +135,22 @@ impl Site {
             .filter_map(|network| network.subnet)
     }
 
+    /// The address in `subnet`, which is the LAN or that of a further network, of the node that has
+    /// `lan_address`.
+    pub fn address_in(&self, subnet: Network, lan_address: Ipv4Addr) -> Ipv4Addr {
+        let network = self.networks.iter().find(|it| it.subnet == Some(subnet));
+        let address = network.and_then(|it| it.address_of(lan_address));
+        address.unwrap_or(lan_address)
+    }
+
+    /// The addresses in the further networks of the node that has `lan_address`.
+    pub fn other_addresses_of(&self, lan_address: Ipv4Addr) -> Vec<Ipv4Addr> {
+        let networks = self.networks.iter();
+        networks
+            .filter_map(|it| it.address_of(lan_address))
+            .collect()
+    }
+
     /// Each address in the LAN that this site can give to a node.
     pub fn possible_node_addresses(&self) -> BTreeSet<Ipv4Addr> {
         let nodes = &self.nodes;
@@ -123,24 +166,17 @@ impl Site {
     }
 }
 
-/// Why the nodes with these `lan_addresses` cannot each have their own address in `subnet`.
-pub fn address_clash(subnet: Network, lan_addresses: &BTreeSet<Ipv4Addr>) -> Option<String> {
-    let mut owners = BTreeMap::new();
-    for node in lan_addresses {
-        let address = subnet.with_host_part_of(*node);
-        if !subnet.has_host_address(address) {
-            return Some(format!(
-                "the node {node} would get the reserved address {address}"
-            ));
-        }
-        let previous = owners.insert(address, node);
-        if let Some(other) = previous {
-            return Some(format!(
-                "the nodes {other} and {node} would both get {address}"
-            ));
+/// Copies each entry's `other_addresses` to their networks. A node knows its peers by their addresses
+/// in the LAN, and not by their hardware.
+pub(crate) fn take_fixed_addresses(site: &mut Site) {
+    for network in &mut site.networks {
+        let is_inside =
+            |address: &&Ipv4Addr| network.subnet.is_some_and(|it| it.contains(**address));
+        for entry in &site.nodes.machine {
+            let fixed = entry.other_addresses.iter().find(is_inside).copied();
+            network.fixed_addresses.extend(entry.address.zip(fixed));
         }
     }
-    None
 }
 
 pub(crate) fn read(sections: &[TableReader]) -> Vec<ExtraNetwork> {
@@ -174,9 +210,10 @@ fn read_network(section: &TableReader, earlier: &[ExtraNetwork]) -> ExtraNetwork
             .means("the network's MTU")
             .number_or(DEFAULT_MTU, MIN_MTU_BYTES..=MAX_MTU_BYTES),
         subnet: declare(section, "subnet", AfterReboot)
-            .means("each node gets the address in it that ends like its address in the LAN")
+            .means("by default each node's address in it ends like that in the LAN")
             .with_example("172.16.0.0/16")
             .text(values::network),
+        fixed_addresses: BTreeMap::new(),
         carries: sorted(
             declare(section, "carries", AfterReboot)
                 .means(

@@ -2,10 +2,22 @@
 
 use serde::Serialize;
 
+use crate::Site;
 use crate::values::Validated;
 
-/// The name of each node's pool, and of the one storage that stands for all of them.
+/// The name of each node's pool.
 pub const ZFS_POOL: &str = "guests";
+
+impl Site {
+    /// The one storage that stands for all pools. It has their name, unless Ceph's storage has that.
+    pub fn zfs_storage(&self) -> &'static str {
+        if self.ceph.enable {
+            "guests-zfs"
+        } else {
+            ZFS_POOL
+        }
+    }
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]

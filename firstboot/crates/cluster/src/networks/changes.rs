@@ -1,12 +1,13 @@
 //! The changes of `[[networks]]` that `cias site apply` refuses.
 
 use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
 
 use anyhow::Result;
 use cias_host::outcome::ErrorClass;
 use cias_host::system::Sysroot;
 use cias_platform::network::{self, extra};
-use cias_site::networks::{Traffic, address_clash};
+use cias_site::networks::Traffic;
 use cias_site::{NodeIdentity, Site};
 use cias_state::shared_storage::SharedStorage;
 
@@ -16,12 +17,12 @@ use crate::peers;
 /// Refuses a `new` site that does not fit the nodes, the guests' bridges or the links of `node`.
 pub fn require_safe(root: &Sysroot, node: &NodeIdentity, old: &Site, new: &Site) -> Result<()> {
     // A node may have an address that the site file no longer hands out.
-    for subnet in new.networks.iter().filter_map(|network| network.subnet) {
+    for network in new.networks.iter().filter(|it| it.subnet.is_some()) {
         let mut nodes = new.possible_node_addresses();
         nodes.extend(peers::addresses(root)?);
-        if let Some(clash) = address_clash(subnet, &nodes) {
+        if let Some(clash) = network.address_clash(&nodes) {
             return Err(refused(&format!(
-                "in {subnet}, {clash}: choose a larger subnet"
+                "{clash}: choose a larger subnet, or different other_addresses"
             )));
         }
     }
@@ -41,7 +42,14 @@ pub fn require_safe(root: &Sysroot, node: &NodeIdentity, old: &Site, new: &Site)
         require_same_ceph_networks(old, new)?;
     }
     require_same_bridges(old, new)?;
-    require_fitting_links(root, node, old, new)
+    require_fitting_links(root, node, new)?;
+
+    // A node that is off cannot refuse for itself.
+    require_kept_addresses(root, &node.name, node.address, old, new)?;
+    for peer in peers::all(root)? {
+        require_kept_addresses(root, &peer.name, peer.address, old, new)?;
+    }
+    Ok(())
 }
 
 fn require_same_ceph_networks(old: &Site, new: &Site) -> Result<()> {
@@ -96,33 +104,43 @@ fn require_same_bridges(old: &Site, new: &Site) -> Result<()> {
 }
 
 /// CIAS never edits the links of a running cluster, where a mistake resets all nodes.
-fn require_fitting_links(
-    root: &Sysroot,
-    node: &NodeIdentity,
-    old: &Site,
-    new: &Site,
-) -> Result<()> {
+fn require_fitting_links(root: &Sysroot, node: &NodeIdentity, new: &Site) -> Result<()> {
     let links: BTreeSet<_> = links::of_member(root, &node.name)?.into_values().collect();
     for subnet in new.subnets_carrying(Traffic::Corosync) {
-        let address = subnet.with_host_part_of(node.address);
+        let address = new.address_in(subnet, node.address);
         if !links.contains(&address) {
             return Err(refused(&format!(
                 "corosync has no link at {address}: apply the network without \"corosync\" first, then add the link to corosync.conf by hand"
             )));
         }
     }
+    Ok(())
+}
 
-    let addresses = |site: &Site| -> BTreeSet<_> {
-        let networks = site.networks.iter();
-        networks
-            .filter_map(|network| network.address_of(node.address))
-            .collect()
-    };
+/// Refuses to take an address that Ceph or corosync uses from the node `name`.
+fn require_kept_addresses(
+    root: &Sysroot,
+    name: &str,
+    lan_address: Ipv4Addr,
+    old: &Site,
+    new: &Site,
+) -> Result<()> {
+    let addresses = |site: &Site| BTreeSet::from_iter(site.other_addresses_of(lan_address));
     let lost = &addresses(old) - &addresses(new);
+    let has_ceph = SharedStorage::of(root, old).has_ceph();
+    for subnet in [old.ceph_network(), old.ceph_replication_network()] {
+        let address = old.address_in(subnet, lan_address);
+        if has_ceph && lost.contains(&address) {
+            return Err(refused(&format!(
+                "{name} would lose {address}, which Ceph uses: give it that address in other_addresses"
+            )));
+        }
+    }
+
+    let links = links::of_member(root, name)?.into_values().collect();
     match lost.intersection(&links).next() {
         Some(address) => Err(refused(&format!(
-            "{} would lose {address}, which corosync uses: remove that link from corosync.conf first",
-            node.name
+            "{name} would lose {address}, which corosync uses: remove that link from corosync.conf first"
         ))),
         None => Ok(()),
     }

@@ -22,7 +22,7 @@ use crate::peers;
 pub fn from_site(runner: &dyn Runner, site: &Site, lan_address: Ipv4Addr) -> Result<LinkAddresses> {
     let mut links = LinkAddresses::new();
     for (subnet, number) in site.subnets_carrying(Traffic::Corosync).zip(1..) {
-        links.insert(number, subnet.with_host_part_of(lan_address));
+        links.insert(number, site.address_in(subnet, lan_address));
     }
     require_addresses(runner, &links, MISSING_NETWORK_REMEDY)?;
 

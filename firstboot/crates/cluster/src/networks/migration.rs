@@ -30,7 +30,7 @@ pub fn update(system: &System, site: &Site) -> Result<()> {
     let nodes = peers::addresses(root)?;
     let network = site.networks.iter().find(|it| it.subnet == wanted);
     let mtu = network.map_or(DEFAULT_MTU, |it| it.mtu.min(DEFAULT_MTU));
-    let answering = answering_nodes(system.runner, subnet, &nodes, mtu)?;
+    let answering = answering_nodes(system.runner, site, subnet, &nodes, mtu)?;
     if nodes.is_empty() || answering.len() < nodes.len() {
         return Ok(());
     }

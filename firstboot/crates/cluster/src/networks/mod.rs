@@ -66,6 +66,7 @@ pub fn bring_up(system: &System, site: &Site) -> Result<()> {
 /// returned by their addresses in the LAN.
 pub fn answering_nodes(
     runner: &dyn Runner,
+    site: &Site,
     subnet: Network,
     nodes: &[Ipv4Addr],
     packet_bytes: u16,
@@ -74,7 +75,7 @@ pub fn answering_nodes(
         let ping = Command::new("ping")
             .args(["-n", "-c", "1", "-w", "2"])
             .args(["-s", &(packet_bytes - PING_HEADER_BYTES).to_string()])
-            .arg(subnet.with_host_part_of(*node).to_string());
+            .arg(site.address_in(subnet, *node).to_string());
         anyhow::Ok((runner.output(&ping)?.code == 0).then_some(*node))
     });
     answers.into_iter().filter_map(Result::transpose).collect()

@@ -79,7 +79,7 @@ fn wanted_routes(
     else {
         return Ok(BTreeMap::new());
     };
-    let address = subnet.with_host_part_of(lan_address);
+    let address = site.address_in(subnet, lan_address);
     let addresses = own_addresses(system.runner)?;
     let Some(own) = addresses.iter().find(|own| own.address == address) else {
         return Ok(BTreeMap::new());
@@ -88,10 +88,10 @@ fn wanted_routes(
 
     let mut others = peers::addresses(&system.root)?;
     others.retain(|other| *other != lan_address);
-    let answering = answering_nodes(system.runner, subnet, &others, mtu)?;
+    let answering = answering_nodes(system.runner, site, subnet, &others, mtu)?;
     Ok(answering
         .into_iter()
-        .map(|node| (node, subnet.with_host_part_of(node)))
+        .map(|node| (node, site.address_in(subnet, node)))
         .collect())
 }
 

@@ -115,6 +115,50 @@ fn a_change_must_fit_the_links_the_bridges_and_the_platform() {
     }
 }
 
+/// An entry that gives node `b` its own address in the network.
+const OWN_ADDRESS_OF_B: &str =
+    "[[nodes.machine]]\nserial = 'B'\naddress = '10.254.0.2'\nother_addresses = ['172.16.9.7']";
+
+#[test]
+fn a_peer_is_looked_for_at_the_address_in_its_entry() {
+    let site = site(&format!("carries = ['corosync']\n{OWN_ADDRESS_OF_B}"));
+    let fake = commands().fails("ping -n -c 1 -w 2 -s 1472 172.16.9.7", 1, "");
+    let subnet = site.networks[0].subnet.unwrap();
+    let answering =
+        |subnet| answering_nodes(&fake, &site, subnet, &[NODE_A, NODE_B], 1500).unwrap();
+    assert_eq!(answering(subnet), [NODE_A].into());
+    assert_eq!(answering(site.network.lan), [NODE_A, NODE_B].into());
+}
+
+#[test]
+fn no_node_loses_an_address_that_corosync_or_ceph_uses_even_while_it_is_off() {
+    let give_b_its_own = |tree: &Tree, keys: &str| {
+        let new = site(&format!("{keys}\n{OWN_ADDRESS_OF_B}"));
+        changes::require_safe(&tree.root(), &identity(), &site(keys), &new)
+    };
+    let one_link = two_nodes_with_one_link();
+    give_b_its_own(&one_link, "carries = ['migration']").unwrap();
+    assert_fails(
+        give_b_its_own(&two_nodes(0), "carries = ['corosync']"),
+        ErrorClass::Refused,
+        "b would lose 172.16.0.2, which corosync uses",
+    );
+    for traffic in ["ceph", "ceph-replication"] {
+        let keys =
+            format!("carries = ['{traffic}']\n[moosefs]\nenable = false\n[ceph]\nenable = true");
+        assert_fails(
+            give_b_its_own(&one_link, &keys),
+            ErrorClass::Refused,
+            "b would lose 172.16.0.2, which Ceph uses",
+        );
+    }
+
+    let ceph = site(&format!(
+        "carries = ['ceph']\n[moosefs]\nenable = false\n[ceph]\nenable = true\n{OWN_ADDRESS_OF_B}"
+    ));
+    assert_eq!(ceph.ceph_address_of(NODE_B), Ipv4Addr::new(172, 16, 9, 7));
+}
+
 #[test]
 fn migrations_move_once_all_nodes_answer_and_an_administrators_change_stays() {
     let tree = two_nodes(1);

@@ -6,6 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow};
 use cias_host::outcome::ErrorClass;
 use cias_host::system::System;
+use cias_machine::facts::ServerFacts;
 use cias_site::former_defaults::{self, KEEPING_LINE, is_former_release};
 use cias_site::installed::SITE_FILE;
 use cias_site::schema::{Effect, SITE_KEYS};
@@ -55,6 +56,7 @@ pub fn find_update(system: &System, me: &str) -> Result<Option<SiteUpdate>> {
     })?;
     let own = cias_site::load_on_node(&root.path(SITE_FILE))?;
     if is_newcomer(root)? {
+        require_same_entry(system, &own.site, &site)?;
         text = with_keys_of(&text, &own.text, &kept_keys(&own, &site))?;
         site = parse(root, &text)?;
     }
@@ -115,6 +117,35 @@ fn ask(system: &System, node: &NodeRow) -> Result<String> {
         return Ok(former_defaults::keep(text));
     }
     Ok(text.to_owned())
+}
+
+/// Fails if a newcomer's `own` file chooses its disks or its addresses, and the `cluster`'s chooses
+/// others. Either may be the newer one, and a mixture of both could give a disk to the wrong storage.
+fn require_same_entry(system: &System, own: &Site, cluster: &Site) -> Result<()> {
+    let has_addresses = own
+        .nodes
+        .machine
+        .iter()
+        .any(|it| !it.other_addresses.is_empty());
+    if !has_addresses && !own.has_entry_with_data_disks() && own.disks.zfs_match.is_empty() {
+        return Ok(());
+    }
+
+    let facts = ServerFacts::gather_with_rules(&system.root, system.runner, &own.network.ports);
+    let hardware = facts.hardware_id();
+    let mine = own.matching_entry(&hardware)?.cloned().unwrap_or_default();
+    let theirs = cluster
+        .matching_entry(&hardware)?
+        .cloned()
+        .unwrap_or_default();
+    anyhow::ensure!(
+        (mine.disks.is_empty() || mine.disks == theirs.disks)
+            && (mine.other_addresses.is_empty() || mine.other_addresses == theirs.other_addresses)
+            && (!own.has_entry_with_data_disks() || cluster.has_entry_with_data_disks())
+            && own.disks.zfs_match == cluster.disks.zfs_match,
+        "the cluster's file gives this server other data disks or addresses than its install media did"
+    );
+    Ok(())
 }
 
 /// The keys in which a newcomer keeps its `own` values: those that no node can change, its choice

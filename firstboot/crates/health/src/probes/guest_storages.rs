@@ -15,7 +15,6 @@ use cias_platform::pmxcfs;
 use cias_platform::storage::{self, Storage};
 use cias_platform::storage_status::{self, StatusTable};
 use cias_site::ceph::FILE_SYSTEM;
-use cias_site::zfs_pool::ZFS_POOL;
 use cias_status_page::problem::{CEPH_SETUP_PROBLEM, storage_problem_id};
 use cias_status_page::promises::{Problem, PromiseState};
 use cias_storage::ceph::health::ACCESS_PROBE;
@@ -69,8 +68,9 @@ pub(super) fn check_active(system: &System, node: &ProbedNode) -> Result<Outcome
         problems.push(pending(STORAGES_PROBE, message).with_cause(&cause.id));
     }
     for (name, storage) in &storages {
-        let is_own_pool =
-            node.site.disks.zfs_pool.is_some() && name == ZFS_POOL && storage.is_usable_on(me);
+        let is_own_pool = node.site.disks.zfs_pool.is_some()
+            && name == node.site.zfs_storage()
+            && storage.is_usable_on(me);
         if reported.contains_key(name) || !(is_own_pool || is_watched(root, me, name, storage)?) {
             continue;
         }

@@ -43,7 +43,7 @@ pub(super) fn check(system: &System, node: &ProbedNode) -> Result<Outcome> {
     }
 
     if links::are_redundant(&system.root)
-        && let Some(names) = unreachable(system, node.site.network.lan, &others, DEFAULT_MTU)?
+        && let Some(names) = unreachable(system, node, node.site.network.lan, &others, DEFAULT_MTU)?
     {
         let message = format!(
             "{me} reaches {names} by corosync, but not in the LAN: a node without the LAN keeps its guests until you power it off"
@@ -113,7 +113,7 @@ fn find_fault(
     let Some(subnet) = network.subnet else {
         return Ok(None);
     };
-    let address = subnet.with_host_part_of(node.identity.address);
+    let address = node.site.address_in(subnet, node.identity.address);
     if own_addresses(system.runner)?
         .iter()
         .all(|own| own.address != address)
@@ -123,7 +123,7 @@ fn find_fault(
         )));
     }
 
-    if let Some(names) = unreachable(system, subnet, others, network.mtu.min(DEFAULT_MTU))? {
+    if let Some(names) = unreachable(system, node, subnet, others, network.mtu.min(DEFAULT_MTU))? {
         return Ok(Some(format!(
             "does not reach {names}: check the cables and the switch"
         )));
@@ -132,7 +132,7 @@ fn find_fault(
     if mtu <= DEFAULT_MTU {
         return Ok(None);
     }
-    Ok(unreachable(system, subnet, others, mtu)?.map(|names| {
+    Ok(unreachable(system, node, subnet, others, mtu)?.map(|names| {
         format!(
             "does not reach {names} with packets of {mtu} bytes: enable jumbo frames on the switch"
         )
@@ -142,12 +142,13 @@ fn find_fault(
 /// The names of the `nodes` that do not answer, if there are any.
 fn unreachable(
     system: &System,
+    me: &ProbedNode,
     subnet: Network,
     nodes: &[ClusterPeer],
     packet_bytes: u16,
 ) -> Result<Option<String>> {
     let addresses: Vec<_> = nodes.iter().map(|node| node.address).collect();
-    let answering = answering_nodes(system.runner, subnet, &addresses, packet_bytes)?;
+    let answering = answering_nodes(system.runner, &me.site, subnet, &addresses, packet_bytes)?;
     let names: Vec<&str> = nodes
         .iter()
         .filter(|node| !answering.contains(&node.address))

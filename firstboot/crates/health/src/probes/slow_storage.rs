@@ -127,7 +127,7 @@ impl Check for PacketLoss {
 
         let subnet = node.site.subnets_carrying(Traffic::Moosefs).next();
         let address_of =
-            |lan_address| subnet.map_or(lan_address, |it| it.with_host_part_of(lan_address));
+            |lan_address| subnet.map_or(lan_address, |it| node.site.address_in(it, lan_address));
         let losses = parallel_map(&others, PINGED_NODES, |peer| {
             loses_packets(system, address_of(peer.address))
         });

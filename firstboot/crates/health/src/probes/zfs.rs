@@ -2,6 +2,7 @@
 
 use anyhow::Result;
 use cias_host::system::{Sysroot, System};
+use cias_machine::facts::site_of_this_server;
 use cias_platform::boot_tool;
 use cias_platform::zfs::{self, DEGRADED, DatasetProperties, ONLINE, PoolStatus};
 use cias_status_page::promises::{Problem, PromiseState};
@@ -79,7 +80,13 @@ fn pool_problems(
         problems.push(warning(id, message));
     }
 
-    if holds_system && node.site.install.filesystem.is_mirror() && !status.has_mirror() {
+    if holds_system
+        && !status.has_mirror()
+        && site_of_this_server(system, &node.site)?
+            .install
+            .filesystem
+            .is_mirror()
+    {
         let message = format!(
             "the ZFS pool {pool} is not a mirror: the site asks for one, so give it a second disk with `zpool attach`"
         );

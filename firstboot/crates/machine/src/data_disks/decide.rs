@@ -6,8 +6,9 @@ use std::path::{Path, PathBuf};
 
 use cias_platform::{Platform, capabilities};
 use cias_site::zfs_pool::PoolLayout;
-use cias_site::{self as site, DataFilesystem};
+use cias_site::{self as site, DataFilesystem, DiskSelector};
 
+use super::pool::find_label;
 use super::site_uuid::is_site_uuid;
 use crate::facts::disks::{Disk, DiskSignatures, Partition, format_gigabytes};
 use crate::facts::signatures::{Signature, SignatureKind};
@@ -38,6 +39,7 @@ pub enum WipePolicy {
 
 /// What the site, and the node's fstab, say about data disks.
 #[derive(Clone)]
+#[expect(clippy::struct_excessive_bools, reason = "each is an independent fact")]
 pub struct DataDiskPolicy {
     /// Whether the site has data disks at all.
     pub is_enabled: bool,
@@ -49,8 +51,12 @@ pub struct DataDiskPolicy {
     pub wipe: WipePolicy,
     /// Whether a wiped disk counts as blank. On a running node, somebody has wiped it for a purpose.
     pub takes_wiped_disks: bool,
-    /// Patterns for the models that may be data disks; empty means all.
-    pub models: Vec<String>,
+    /// The disks that may be data disks; empty means all.
+    pub models: Vec<DiskSelector>,
+    /// The disks of a ZFS pool beside Ceph, which then gets the `models`.
+    pub zfs_match: Vec<DiskSelector>,
+    /// The entry that was meant to spare this server's disks may have a typing error.
+    pub lacks_entry: bool,
     /// The site's key, by which our file systems are known.
     pub key: String,
     /// UUIDs of the file systems that this node mounts below `/data`; they stay ours when the key
@@ -84,6 +90,8 @@ impl DataDiskPolicy {
             wipe,
             takes_wiped_disks: true,
             models: disks.models.clone(),
+            zfs_match: disks.zfs_match.clone(),
+            lacks_entry: disks.lacks_entry,
             key: key.to_owned(),
             known_uuids,
             other_fstab_devices,
@@ -123,14 +131,39 @@ impl DataDiskPolicy {
             })
     }
 
-    fn accepts_model(&self, disk: &Disk) -> bool {
+    /// Why the site gives `disk` to no storage.
+    fn mismatch(&self, disk: &Disk) -> Option<String> {
+        let is_in = |list: &[DiskSelector]| list.iter().any(|it| selects(it, disk));
+        let is_data_disk = self.models.is_empty() || disk.is_system_volume() || is_in(&self.models);
         let model = disk.model.as_deref().unwrap_or_default();
-        self.models.is_empty()
-            || disk.is_system_volume()
-            || self
-                .models
-                .iter()
-                .any(|pattern| glob_matches(pattern, model))
+        match (is_data_disk, is_in(&self.zfs_match)) {
+            (true, true) => Some("it is in both disks.match and disks.zfs_match".to_owned()),
+            (false, false) => Some(format!("disks.match does not name it (model {model:?})")),
+            _ => None,
+        }
+    }
+
+    /// Whether `disk` is the ZFS pool's to decide about. Beside Ceph, what a storage has written on a
+    /// disk counts before the site's keys, which may have changed since. Only a pool's making is
+    /// recorded as an interrupted format there.
+    pub(super) fn is_for_pool(&self, disk: &Disk, was_interrupted: bool) -> bool {
+        if self.zfs_match.is_empty() {
+            return self.zfs_pool.is_some();
+        }
+        let is_named = self.zfs_match.iter().any(|it| selects(it, disk));
+        !disk.carries_osd() && (was_interrupted || find_label(disk).is_some() || is_named)
+    }
+}
+
+/// Whether `selector` names `disk`.
+pub fn selects(selector: &DiskSelector, disk: &Disk) -> bool {
+    match selector {
+        DiskSelector::Model(pattern) => {
+            glob_matches(pattern, disk.model.as_deref().unwrap_or_default())
+        }
+        DiskSelector::Serial(number) => disk.serial.as_ref() == Some(number),
+        DiskSelector::HardDisk => disk.rotational,
+        DiskSelector::Ssd => !disk.rotational,
     }
 }
 
@@ -303,11 +336,10 @@ fn format_obstacle(disk: &Disk, all: &[Disk], policy: &DataDiskPolicy) -> Option
         Some(format!("/etc/fstab has another use for it ({field})"))
     } else if let Some(reason) = policy.claimed.get(&disk.path) {
         Some(reason.clone())
-    } else if !policy.accepts_model(disk) {
-        Some(format!(
-            "its model {:?} is not in disks.match",
-            disk.model.as_deref().unwrap_or_default()
-        ))
+    } else if policy.lacks_entry && !disk.is_system_volume() {
+        Some("other servers' entries choose their data disks, and none matches this server: correct nodes.machine, or add an entry".into())
+    } else if let Some(reason) = policy.mismatch(disk) {
+        Some(reason)
     } else if disk.size > MAX_EXT3_SIZE && !policy.has_large_ext4 {
         Some(format!(
             "it has {}, and {} takes at most {}",
@@ -340,7 +372,7 @@ fn share_a_group(disk: &Disk, other: &Disk) -> bool {
 fn is_left_alone(disk: &Disk, all: &[Disk], policy: &DataDiskPolicy) -> bool {
     disk.in_use()
         || unusable_reason(disk, all).is_some()
-        || !policy.accepts_model(disk)
+        || policy.mismatch(disk).is_some()
         || policy.claimed.contains_key(&disk.path)
 }
 

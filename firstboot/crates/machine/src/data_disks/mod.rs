@@ -40,6 +40,8 @@ pub struct PlannedDisk {
     pub name: Option<String>,
     /// The file system that the disk has from us, or gets.
     pub filesystem: DataFilesystem,
+    /// Whether only the ZFS pool may take the disk. Otherwise the pool may not.
+    pub is_for_pool: bool,
 }
 
 impl PlannedDisk {
@@ -61,6 +63,7 @@ impl PlannedDisk {
     pub fn restrict_to_osd(&mut self) {
         self.name = None;
         match self.verdict {
+            _ if self.is_for_pool => {}
             DiskVerdict::Reuse { .. } => {
                 self.refuse(
                     "it is a data disk of MooseFS: clear it by hand if nobody needs it".into(),
@@ -107,6 +110,7 @@ pub fn plan_data_disks(
         planned.push(PlannedDisk {
             disk: disk.clone(),
             filesystem: policy.filesystem_of(disk, &verdict),
+            is_for_pool: policy.is_for_pool(disk, was_interrupted),
             verdict,
             name: None,
         });

@@ -28,7 +28,7 @@ pub fn find_label(disk: &Disk) -> Option<(&Path, &Signature)> {
 /// the halves of each mirror follow each other.
 pub fn members(plan: &[PlannedDisk]) -> Vec<&PlannedDisk> {
     let mut members: Vec<&PlannedDisk> = plan.iter().collect();
-    members.retain(|planned| planned.verdict == DiskVerdict::Format);
+    members.retain(|planned| planned.is_for_pool && planned.verdict == DiskVerdict::Format);
     members.sort_by_key(|planned| Reverse(planned.disk.size));
     members
 }
@@ -54,7 +54,7 @@ pub fn choose_members(plan: &mut [PlannedDisk], layout: PoolLayout) {
         }
     }
 
-    for planned in plan {
+    for planned in plan.iter_mut().filter(|planned| planned.is_for_pool) {
         planned.name = None;
         let reason = match (&planned.verdict, &obstacle) {
             (DiskVerdict::System, _) => continue,
@@ -103,6 +103,7 @@ mod tests {
             disk,
             verdict: DiskVerdict::Format,
             name: None,
+            is_for_pool: true,
             filesystem: DataFilesystem::Ext3,
         };
         let mut plan: Vec<PlannedDisk> = disks.into_iter().map(planned).collect();

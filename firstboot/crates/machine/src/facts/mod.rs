@@ -10,11 +10,22 @@ pub mod signatures;
 
 use cias_host::outcome::ErrorClass;
 use cias_host::runner::Runner;
-use cias_host::system::Sysroot;
-use cias_site::{HardwareId, NicRules, ServerNicRules, installed};
+use cias_host::system::{Sysroot, System};
+use cias_site::{HardwareId, NicRules, ServerNicRules, Site, installed};
 pub use hardware::Hardware;
 pub use nics::{Nic, NicKind, link_speed};
 use serde::{Deserialize, Serialize};
+
+/// The site with this server's file system and data disks. Its NICs are read only if an entry sets
+/// one of those.
+pub fn site_of_this_server(system: &System, site: &Site) -> anyhow::Result<Site> {
+    let mut entries = site.nodes.machine.iter();
+    if entries.all(|entry| entry.filesystem.is_none() && entry.disks.is_empty()) {
+        return Ok(site.clone());
+    }
+    let facts = ServerFacts::gather_with_rules(&system.root, system.runner, &site.network.ports);
+    Ok(site.for_server(site.matching_entry(&facts.hardware_id())?))
+}
 
 /// All facts about the server except its disks.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]

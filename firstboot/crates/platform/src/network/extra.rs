@@ -40,7 +40,7 @@ pub fn interfaces(stack: &NetworkStack, site: &Site, lan_address: Ipv4Addr) -> V
         let mut layers = layers(stack, site, network);
         if let Some(top) = layers.last_mut() {
             top.address = network.subnet.map(|subnet| StanzaAddress {
-                host: subnet.with_host_part_of(lan_address),
+                host: site.address_in(subnet, lan_address),
                 prefix: subnet.prefix,
                 netmask: subnet.mask(),
             });

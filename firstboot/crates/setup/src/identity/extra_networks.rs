@@ -53,7 +53,7 @@ pub(super) fn replace_addresses(
     for subnet in site.networks.iter().filter_map(|network| network.subnet) {
         for end in ['/', '\n'] {
             let option =
-                |lan_address| format!("address {}{end}", subnet.with_host_part_of(lan_address));
+                |lan_address| format!("address {}{end}", site.address_in(subnet, lan_address));
             text = text.replace(&option(former), &option(new));
         }
     }

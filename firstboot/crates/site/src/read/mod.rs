@@ -88,6 +88,7 @@ pub(super) fn site(root: &TableReader, secrets_file: Option<&SecretsFile>) -> Si
     site.derive_addresses_from_names();
     root.finish();
     ports::complete_rules(&mut site);
+    crate::networks::take_fixed_addresses(&mut site);
     site
 }
 

@@ -3,12 +3,13 @@
 use std::net::Ipv4Addr;
 
 use crate::reader::TableReader;
-use crate::schema::Effect::{self, AtInstallation, AtJoin, AtNextUse, AtOnce, Never};
+use crate::schema::Effect::{self, AfterReboot, AtInstallation, AtJoin, AtNextUse, AtOnce, Never};
 use crate::schema::declare;
 use crate::zfs_pool::PoolLayout;
 use crate::{
-    AddressRange, DataFilesystem, DiskFilter, DisksConfig, InstallConfig, MachineEntry, NasConfig,
-    NodesConfig, SYSTEM_VOLUME_GIB, SystemFilesystem, ZfsOptions, ports, values,
+    AddressRange, DataFilesystem, DiskFilter, DiskSelector, DisksConfig, InstallConfig,
+    MachineEntry, NasConfig, NodesConfig, SYSTEM_VOLUME_GIB, ServerDisks, SystemFilesystem,
+    ZfsOptions, ports, values,
 };
 
 /// The largest size of a disk that a file may name, in GiB.
@@ -91,13 +92,23 @@ fn machine(section: &TableReader) -> MachineEntry {
             .means("the server's address, instead of a position")
             .with_example("10.254.2.7")
             .text(values::address),
+        other_addresses: declare(section, "other_addresses", AfterReboot)
+            .means("the server's own addresses in the subnets of `[[networks]]`; needs `address`")
+            .since("0.6.0")
+            .reported_as("networks")
+            .list(values::address),
         priority: declare(section, "priority", AtOnce)
             .means("the server's priority to become Master; 0 means never")
             .number(0..=100),
+        filesystem: declare(&install, "filesystem", AtNextUse)
+            .means("replaces `install.filesystem`, on Proxmox VE 9")
+            .since("0.6.0")
+            .text(SystemFilesystem::parse),
         disk: {
             let filter = install.read_section("disk", |it| disk_filter(it, AtNextUse));
             install.has("disk").then_some(filter)
         },
+        disks: section.read_section("disks", ServerDisks::read),
         ports: section.read_section("ports", ports::read_for_server),
     };
     install.finish();
@@ -244,13 +255,15 @@ pub(super) fn disks(section: &TableReader) -> DisksConfig {
             )
             .text_or("blank", values::one_of(&["blank", "foreign", "all"])),
         models: declare(section, "match", AtOnce)
-            .means(
-                "one or more models to use as data disks, with `*` and `?` as wildcards; by \
-                 default all",
-            )
+            .means("which disks are data disks; by default all")
             .reported_as("disks.models")
             .not_empty("name at least one model, or remove the key to use all disks")
-            .list(values::single_line),
+            .list(DiskSelector::parse),
+        zfs_match: declare(section, "zfs_match", AtNextUse)
+            .means("beside Ceph, which gets those of `match`: the disks of the ZFS pool")
+            .since("0.6.0")
+            .list(DiskSelector::parse),
+        lacks_entry: false,
         inode_ratio: declare(section, "inode_ratio", AtNextUse)
             .means("bytes per inode")
             .number_or(4_194_304, 65536..=67_108_864),

@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::SiteValidator;
-use crate::Network;
-use crate::networks::{DEFAULT_MTU, ExtraNetwork, Traffic, address_clash};
+use crate::networks::{DEFAULT_MTU, ExtraNetwork, Traffic};
 
 /// corosync has eight links, and the first is the LAN.
 const MAX_COROSYNC_NETWORKS: usize = 7;
@@ -67,7 +66,7 @@ impl SiteValidator<'_> {
                 self.conflict_on_lan_bond(network, &path),
                 self.conflict_with_lan_names(network),
                 self.conflict_of_traffic(network, &earlier),
-                network.subnet.and_then(|own| self.conflict_of_subnet(own)),
+                self.conflict_of_subnet(network),
                 rivals
                     .iter()
                     .find_map(|other| conflict_between(network, other)),
@@ -171,7 +170,8 @@ impl SiteValidator<'_> {
         None
     }
 
-    fn conflict_of_subnet(&self, subnet: Network) -> Option<Conflict> {
+    fn conflict_of_subnet(&self, network: &ExtraNetwork) -> Option<Conflict> {
+        let subnet = network.subnet?;
         if self.findings.has_any_error(&["network", "nodes"]) {
             return None;
         }
@@ -184,9 +184,9 @@ impl SiteValidator<'_> {
             }
         }
 
-        let clash = address_clash(subnet, &self.site.possible_node_addresses())?;
-        let problem = format!("in {subnet}, {clash}");
-        let fix = "choose a larger subnet, or fewer addresses in [nodes]";
+        let problem = network.address_clash(&self.site.possible_node_addresses())?;
+        let fix =
+            "choose a larger subnet, fewer addresses in [nodes], or different other_addresses";
         Some(conflict("subnet", problem, fix))
     }
 }

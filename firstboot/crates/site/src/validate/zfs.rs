@@ -2,7 +2,6 @@
 //! cannot work with.
 
 use super::SiteValidator;
-use crate::zfs_pool::ZFS_POOL;
 use crate::{DiskFilter, ProxmoxVersion, values};
 
 /// The storage that Proxmox's installer defines on ZFS. Other sites may use the name.
@@ -13,12 +12,36 @@ impl SiteValidator<'_> {
         if self.findings.has_error("install.filesystem") {
             return;
         }
-        for (section, filter) in self.site.disk_filters() {
-            self.check_second_disk(&section, filter);
+        let install = &self.site.install;
+        self.check_second_disk(
+            "install.disk",
+            &install.disk,
+            install.filesystem.is_mirror(),
+        );
+
+        let mut has_zfs = install.filesystem.is_zfs();
+        for (path, entry) in self.entries_with_path() {
+            let key = format!("{path}.install.filesystem");
+            let filesystem = entry.filesystem.unwrap_or(install.filesystem);
+            let is_mirror = filesystem.is_mirror();
+            has_zfs |= filesystem.is_zfs();
+            match &entry.disk {
+                _ if self.findings.has_error(&key) => {}
+                Some(filter) => {
+                    self.check_second_disk(&format!("{path}.install.disk"), filter, is_mirror);
+                }
+                None if is_mirror != install.filesystem.is_mirror() => {
+                    self.findings.report_problem(
+                        &key,
+                        "install.disk is meant for another number of system disks",
+                        "give this entry its own rule, such as install.disk.pick = \"smallest\"",
+                    );
+                }
+                None => {}
+            }
         }
 
-        let install = &self.site.install;
-        if install.filesystem.is_zfs() {
+        if has_zfs {
             self.check_no_lvm_keys();
             self.check_name_is_free(STOCK_STORAGE, "the system disk");
         } else if !install.zfs.is_empty() {
@@ -60,13 +83,22 @@ impl SiteValidator<'_> {
 
     pub(super) fn check_zfs_pool(&self) {
         let site = self.site;
+        let is_beside_ceph = site.disks.zfs_pool.is_some() && site.ceph.enable;
+        if !is_beside_ceph && !site.disks.zfs_match.is_empty() {
+            let problem = "it is only for a site with both Ceph and disks.zfs_pool";
+            self.findings
+                .report_problem("disks.zfs_match", problem, "use disks.match");
+        }
         if site.disks.zfs_pool.is_none() {
             return;
         }
 
         let conflicts = [
             (site.moosefs.enable, "set enable = false in [moosefs]"),
-            (site.ceph.enable, "set enable = false in [ceph]"),
+            (
+                is_beside_ceph && (site.disks.models.is_empty() || site.disks.zfs_match.is_empty()),
+                "name its disks in disks.zfs_match and Ceph's in disks.match, such as [\"type=ssd\"]",
+            ),
             (!site.disks.enable, "remove disks.enable"),
             (
                 site.disks.system_volume_gib.is_some(),
@@ -77,7 +109,7 @@ impl SiteValidator<'_> {
             let problem = "the pool needs whole data disks for itself";
             self.findings.report_problem("disks.zfs_pool", problem, fix);
         }
-        self.check_name_is_free(ZFS_POOL, "the ZFS pools");
+        self.check_name_is_free(site.zfs_storage(), "the ZFS pools");
     }
 
     fn check_name_is_free(&self, name: &str, place: &str) {
@@ -95,8 +127,7 @@ impl SiteValidator<'_> {
     }
 
     /// A key that fits only one disk comes twice for a mirror, and otherwise once.
-    fn check_second_disk(&self, section: &str, filter: &DiskFilter) {
-        let is_mirror = self.site.install.filesystem.is_mirror();
+    fn check_second_disk(&self, section: &str, filter: &DiskFilter, is_mirror: bool) {
         if is_mirror
             && filter
                 .id_serial

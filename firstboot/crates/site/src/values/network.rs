@@ -49,11 +49,6 @@ impl Network {
         self.to_ipnet().contains(&address)
     }
 
-    /// The address in this network that ends like `other`.
-    pub fn with_host_part_of(&self, other: Ipv4Addr) -> Ipv4Addr {
-        self.base | (other & !self.mask())
-    }
-
     /// Whether a host can have `address`: it is inside, and neither the first nor the last address.
     pub fn has_host_address(&self, address: Ipv4Addr) -> bool {
         self.contains(address) && address != self.base && address != self.to_ipnet().broadcast()

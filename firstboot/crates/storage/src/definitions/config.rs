@@ -135,7 +135,7 @@ pub fn wanted_storages(api: &StorageApi, site: &Site, has_moosefs: bool) -> Vec<
     }
     if site.disks.zfs_pool.is_some() {
         wanted.push(WantedStorage {
-            id: ZFS_POOL.to_owned(),
+            id: site.zfs_storage().to_owned(),
             kind: zfs::STORAGE_TYPE,
             fixed: vec![("pool", ZFS_POOL.to_owned())],
             changeable: vec![("content", "images,rootdir".to_owned())],

@@ -17,7 +17,6 @@ use cias_platform::pmxcfs::{self, STORAGE_CFG};
 use cias_platform::storage::{self, Storage, parse_storage_cfg};
 use cias_platform::zfs;
 use cias_site::Site;
-use cias_site::zfs_pool::ZFS_POOL;
 use cias_state::journal;
 use cias_state::step::{Step, StepFinding};
 
@@ -78,9 +77,10 @@ fn plan_storages(
     let adds_pool = |action: &StorageAction| matches!(action, StorageAction::Add(it) if it.kind == zfs::STORAGE_TYPE);
     if plan.actions.iter().any(adds_pool) && !pool::is_imported(root)? {
         plan.actions.retain(|action| !adds_pool(action));
-        plan.applied.forget(ZFS_POOL);
+        let name = site.zfs_storage();
+        plan.applied.forget(name);
         plan.warnings.push(format!(
-            "the storage {ZFS_POOL} is defined once the Master has its ZFS pool"
+            "the storage {name} is defined once the Master has its ZFS pool"
         ));
     }
 

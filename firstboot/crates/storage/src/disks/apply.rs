@@ -224,6 +224,7 @@ mod tests {
             label: "cias-disk1".into(),
         };
         let item = PlannedDisk {
+            is_for_pool: false,
             disk: disk("sdb", 8),
             verdict,
             name: Some("disk1".into()),

@@ -32,11 +32,12 @@ use cias_host::files;
 use cias_host::outcome::ErrorClass;
 use cias_host::system::{Sysroot, System};
 use cias_machine::data_disks::decide::{WipePolicy, labelled_ext};
-use cias_machine::data_disks::pool::choose_members;
+use cias_machine::data_disks::pool::{choose_members, find_label};
 use cias_machine::data_disks::{
     DATA_DIR, DataDiskPolicy, DiskVerdict, FormatRecord, PlannedDisk, data_name, plan_data_disks,
 };
 use cias_machine::facts::disks::{Disk, DiskSignatures, DiskSource, SYSTEM_VOLUME_PATH};
+use cias_machine::facts::site_of_this_server;
 use cias_machine::install::preinstall::disk_lock::{self, DiskLock};
 use cias_machine::install::preinstall::inspect;
 use cias_notify::Event;
@@ -174,7 +175,8 @@ impl DataDisks {
         let record = DiskRecord::read(&system.root)?;
         let removed = record.removed_uuids;
         for planned in &mut plan {
-            if record.has_had_pool && planned.verdict == DiskVerdict::Format {
+            if record.has_had_pool && planned.is_for_pool && planned.verdict == DiskVerdict::Format
+            {
                 planned.refuse("CIAS makes a node's ZFS pool only once".to_owned());
             }
             if labelled_ext(&planned.disk).is_some_and(|(uuid, _)| removed.contains(uuid)) {
@@ -184,7 +186,7 @@ impl DataDisks {
                 ));
             }
         }
-        if let Some(layout) = self.site.disks.zfs_pool {
+        if let Some(layout) = site_of_this_server(system, &self.site)?.disks.zfs_pool {
             choose_members(&mut plan, layout);
         }
         Ok(plan)
@@ -213,12 +215,14 @@ impl DataDisks {
 
         let mut policy = DataDiskPolicy::new(
             Platform::of(&system.root),
-            &self.site.disks,
+            &site_of_this_server(system, &self.site)?.disks,
             self.site.secrets.data_disk_key(),
             names.keys().cloned().collect(),
             listed,
         );
         policy.wipe = wipe.unwrap_or(policy.wipe);
+        // A disk that the administrator names needs no entry.
+        policy.lacks_entry &= wipe != Some(WipePolicy::All);
         let mut disks = self.read_disks(system)?;
         let has_ceph = SharedStorage::of(&system.root, &self.site).has_ceph();
         if has_ceph {
@@ -243,10 +247,13 @@ impl DataDisks {
         }
 
         let mut plan = plan_data_disks(&disks, &policy, &names, &read_unfinished_formats(system)?);
-        if has_ceph {
-            plan.iter_mut().for_each(PlannedDisk::restrict_to_osd);
-        }
         for planned in &mut plan {
+            if has_ceph {
+                // A disk may wait a long time for its OSD, and stays Ceph's if the site changes.
+                let is_given_to_ceph = record.osd_disk(&planned.disk).is_some();
+                planned.is_for_pool &= !is_given_to_ceph || find_label(&planned.disk).is_some();
+                planned.restrict_to_osd();
+            }
             if planned.verdict == DiskVerdict::Format {
                 planned.protect_installation(&inspect::inspect_disk(system, &planned.disk)?);
             }
@@ -413,7 +420,13 @@ impl Step for DataDisks {
 
     fn check(&self, system: &System) -> Result<StepFinding> {
         if SharedStorage::of(&system.root, &self.site).has_ceph() {
-            return self.check_osd_disks(system);
+            let mut finding = self.check_osd_disks(system)?;
+            if self.site.disks.zfs_pool.is_some() {
+                let of_pool = self.check_pool(system)?;
+                finding.todo.extend(of_pool.todo);
+                finding.warnings.extend(of_pool.warnings);
+            }
+            return Ok(finding);
         }
         if self.site.disks.zfs_pool.is_some() {
             return self.check_pool(system);
@@ -478,12 +491,16 @@ impl Step for DataDisks {
     }
 
     fn apply(&self, system: &System) -> Result<Vec<String>> {
-        if SharedStorage::of(&system.root, &self.site).has_ceph() {
+        let has_ceph = SharedStorage::of(&system.root, &self.site).has_ceph();
+        let has_pool = self.site.disks.zfs_pool.is_some();
+        if has_ceph {
             self.record_osd_disks(system)?;
-            return Ok(Vec::new());
         }
-        if self.site.disks.zfs_pool.is_some() {
+        if has_pool {
             self.bring_up_pool(system)?;
+        }
+        if has_ceph || has_pool {
+            DiskRecord::update(&system.root, |record| record.is_first_setup_over = true)?;
             return Ok(Vec::new());
         }
 

@@ -88,13 +88,19 @@ fn first_state(planned: &PlannedDisk) -> Option<OsdDiskState> {
 impl DataDisks {
     /// All disks. Those that nothing but their contents keeps from an OSD have the verdict `Format`.
     pub(crate) fn osd_candidates(&self, system: &System) -> Result<Vec<PlannedDisk>> {
-        self.plan(system, Some(WipePolicy::All), &Self::lock_disks(system)?)
+        let mut plan = self.plan(system, Some(WipePolicy::All), &Self::lock_disks(system)?)?;
+        for planned in &mut plan {
+            if planned.is_for_pool && planned.verdict == DiskVerdict::Format {
+                planned.refuse("it is for the ZFS pool".to_owned());
+            }
+        }
+        Ok(plan)
     }
 
     fn unrecorded_disks(&self, system: &System) -> Result<Vec<PlannedDisk>> {
         let mut plan = self.inspect(system, &Self::lock_disks(system)?)?;
         let record = DiskRecord::read(&system.root)?;
-        plan.retain(|planned| record.osd_disk(&planned.disk).is_none());
+        plan.retain(|planned| !planned.is_for_pool && record.osd_disk(&planned.disk).is_none());
         Ok(plan)
     }
 
@@ -128,6 +134,6 @@ impl DataDisks {
                 DiskRecord::set_osd_disk(&system.root, &planned.disk, state)?;
             }
         }
-        DiskRecord::update(&system.root, |record| record.is_first_setup_over = true)
+        Ok(())
     }
 }

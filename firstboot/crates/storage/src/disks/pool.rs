@@ -185,7 +185,10 @@ impl DataDisks {
                 finding.warnings.push(warning);
             }
         }
-        for planned in plan.iter().filter(|it| find_label(&it.disk).is_none()) {
+        for planned in plan
+            .iter()
+            .filter(|it| it.is_for_pool && find_label(&it.disk).is_none())
+        {
             if let DiskVerdict::Refuse(reason) = &planned.verdict {
                 let warning = format!("{} is not used: {reason}", planned.disk.describe());
                 finding.warnings.push(warning);
@@ -212,7 +215,7 @@ impl DataDisks {
                 Ok(()) => {}
             }
         }
-        DiskRecord::update(root, |record| record.is_first_setup_over = true)
+        Ok(())
     }
 
     fn run_pool_task(&self, system: &System, task: &PoolTask, plan: &[PlannedDisk]) -> Result<()> {

@@ -136,6 +136,7 @@ fn prepare(
 
     let facts = ServerFacts::gather_with_rules(root, system.runner, &site.network.ports);
     log::info!("NICs: {}", nic_rules::describe_nics(&facts.nics));
+    let site = site.for_server(site.matching_entry(&facts.hardware_id())?);
     let decision = preinstall::decide(system, source, &facts.hardware_id(), &options)?;
     preconditions::check_has_nic(&facts)?;
 

@@ -32,7 +32,7 @@ use cias_platform::Platform;
 use cias_platform::installer::{self, Installer};
 use cias_site::region::{self, RegionPayload};
 use cias_site::tables::{self, InstallerTables};
-use cias_site::{DiskFilter, HardwareId, MachineEntry, Site};
+use cias_site::{HardwareId, Site};
 use clear::WipeOrder;
 use content::DiskContent;
 use disk_lock::DiskLock;
@@ -164,6 +164,8 @@ fn decide_locked(
     let (payload, site) = read_site_region(&options.region)?;
     let kernel_args = KernelArgs::read(&system.root)?;
     let machine = site.matching_entry(hardware)?;
+    preconditions::check_has_entry(&site, machine)?;
+    let site = site.for_server(machine);
     let rules = DiskRules::of_running_installer(&system.root, &site);
     let mut answers = if rules.installer.takes_answer_file {
         answers::answers_with_codes(&site, machine, hardware)
@@ -175,7 +177,7 @@ fn decide_locked(
         build_answers(&site, machine, hardware, &tables)?
     };
 
-    let filter = system_disk_filter(&site, machine);
+    let filter = &site.install.disk;
     let is_named = filter.serial.is_some() || filter.wwn.is_some();
     // A late disk may have another root pool, which an installation onto ZFS would rename.
     let may_skip_wait = is_named && !rules.filesystem.is_zfs();
@@ -242,13 +244,6 @@ fn truncate_with_count(items: &mut Vec<String>, max_shown: usize) {
         let more = items.drain(max_shown..).count();
         items.push(format!("{more} more"));
     }
-}
-
-/// The site's filter for the system disk. `machine` is the server's entry in `[[nodes.machine]]`.
-pub fn system_disk_filter<'a>(site: &'a Site, machine: Option<&'a MachineEntry>) -> &'a DiskFilter {
-    machine
-        .and_then(|machine| machine.disk.as_ref())
-        .unwrap_or(&site.install.disk)
 }
 
 /// The UUID of a device mapper device, which begins with its kind.

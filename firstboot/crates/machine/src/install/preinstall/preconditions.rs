@@ -4,6 +4,7 @@
 use anyhow::Result;
 use cias_host::outcome::ErrorClass;
 use cias_platform::installer::Installer;
+use cias_site::{MachineEntry, Site};
 
 use super::choose::DiskInventory;
 use super::inspect::DiskInspection;
@@ -76,6 +77,21 @@ pub fn check_has_nic(facts: &ServerFacts) -> Result<()> {
     facts
         .require_nic()
         .map_err(|error| ErrorClass::Refused.error(format!("{error:#}; nothing was written")))
+}
+
+/// Refuses a server without an `entry`, if one with a typing error would cost it a second disk.
+pub fn check_has_entry(site: &Site, entry: Option<&MachineEntry>) -> Result<()> {
+    let mut filesystems = site.nodes.machine.iter().filter_map(|it| it.filesystem);
+    if entry.is_none()
+        && site.install.filesystem.is_mirror()
+        && filesystems.any(|it| !it.is_mirror())
+    {
+        return Err(ErrorClass::Refused.error(
+            "no entry of nodes.machine matches this server, which may be one that shall have no \
+             mirror: nothing was written; correct its entry, or add one",
+        ));
+    }
+    Ok(())
 }
 
 /// Refuses if clearing `disk` would damage something on another disk, or if another disk would make

@@ -31,6 +31,8 @@ fn policy(wipe: WipePolicy) -> DataDiskPolicy {
         wipe,
         takes_wiped_disks: true,
         models: Vec::new(),
+        zfs_match: Vec::new(),
+        lacks_entry: false,
         key: site_key(),
         known_uuids: Vec::new(),
         other_fstab_devices: Vec::new(),
@@ -126,7 +128,7 @@ fn models_narrow_what_is_formatted_but_not_what_is_used() {
         ("Seagate*", "refuse"),
     ] {
         let policy = DataDiskPolicy {
-            models: vec![pattern.into()],
+            models: vec![cias_site::DiskSelector::Model(pattern.into())],
             ..policy(WipePolicy::All)
         };
         let blank = model(disk("sdb", 8));
@@ -462,7 +464,11 @@ fn a_disk_in_use_is_never_formatted() {
             .map(|_| format!("M{}", dice.roll(3)))
             .collect::<Vec<_>>();
         let policy = DataDiskPolicy {
-            models: models.clone(),
+            models: models
+                .iter()
+                .cloned()
+                .map(cias_site::DiskSelector::Model)
+                .collect(),
             ..policy(wipe)
         };
         let items = plan_data_disks(&disks, &policy, &BTreeMap::new(), &begun);

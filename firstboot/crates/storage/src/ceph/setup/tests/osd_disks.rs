@@ -94,6 +94,7 @@ fn only_what_was_released_or_is_half_made_is_erased() {
             disk: disk_holding(now),
             verdict: DiskVerdict::Format,
             name: None,
+            is_for_pool: false,
             filesystem: DataFilesystem::Ext4,
         };
         let mut osds: Vec<Osd> = Vec::new();
