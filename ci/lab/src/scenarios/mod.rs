@@ -36,6 +36,7 @@ mod system_volume;
 mod tagged_lan;
 pub(crate) mod trial;
 mod two_networks;
+mod unlike_servers;
 mod zfs;
 
 use crate::base::ImageVariant;
@@ -68,6 +69,7 @@ pub fn all() -> impl Iterator<Item = &'static Scenario> {
         &NEMESIS,
         &NEMESIS_NETWORKS,
         &two_networks::SCENARIO,
+        &unlike_servers::SCENARIO,
         &pve9_install::SECURE_BOOT,
         &pve9_install::BIOS,
         &pve9_install::NEW_KERNEL,
