@@ -186,6 +186,7 @@ disk      /dev/sdb, 2000.0 GB, model \"ST1000\", serial \"SERIAL-sdb\": not pick
 disk      /dev/sdc, 2000.0 GB, model \"ST1000\", serial \"SERIAL-sdc\": refused, it holds data and no operating system (ext4 \"photos\", 2.00 TB): \
 only install.disk.serial = \"SERIAL-sdc\" or install.disk.wwn can name it, unless install.disk.erase_data is true
 system    ALL DATA ON /dev/sda, 146.0 GB, model \"ST1000\", serial \"SERIAL-sda\" WOULD BE LOST
+system    it would get ext4
 data      /dev/sdb, 2000.0 GB, model \"ST1000\", serial \"SERIAL-sdb\": formatted, and mounted at /data/disk1
 data      /dev/sdc, 2000.0 GB, model \"ST1000\", serial \"SERIAL-sdc\": left alone, it is not blank (ext4 \"photos\"); disks.wipe = \"foreign\" \
 would overwrite it
