@@ -23,7 +23,7 @@ pub const PEERS_FILE: &str = "/var/lib/cias/peers.json";
 pub(crate) const PEER_KNOWN_HOSTS: &str = "/var/lib/cias/known_hosts";
 
 /// sshd reads this file after `authorized_keys`, which is a link into `/etc/pve`.
-const PEER_AUTHORIZED_KEYS: &str = "/root/.ssh/authorized_keys2";
+pub const PEER_AUTHORIZED_KEYS: &str = "/root/.ssh/authorized_keys2";
 
 /// The comment that marks our lines in [`PEER_AUTHORIZED_KEYS`].
 const PEER_KEY_COMMENT: &str = " cias-member\n";

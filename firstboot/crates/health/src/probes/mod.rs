@@ -35,6 +35,7 @@ mod services;
 mod slow_storage;
 mod smart;
 pub(crate) mod space;
+mod sshd;
 pub mod storage;
 mod storage_access;
 mod survival;
@@ -134,6 +135,7 @@ pub(crate) static PROBES: &[Probe] = &[
     Probe::routine("stranger", 300, || Box::new(host::check_address_conflicts)),
     Probe::routine("guest-filter", 30, || Box::new(networks::check_guest_filter)),
     Probe::routine("host-name", 60, || Box::new(host::check_host_name)),
+    Probe::routine("sshd", 300, || Box::new(sshd::check)),
     Probe::routine("vlan", 60, || Box::new(lan::check_guest_vlans)),
     Probe::routine("mtu", 60, || Box::new(lan::check_mtu)),
     Probe::routine("bundle", 60, || Box::new(recovery::check_bundles)),

@@ -62,6 +62,7 @@ const HARMLESS: &[&str] = &[
     "old-mount",
     "moosefs-version",
     "site-file",
+    "sshd",
     "hook",
     "release",
     "pve-versions",
