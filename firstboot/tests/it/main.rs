@@ -45,6 +45,7 @@ mod preinstall_inspection;
 mod preinstall_lock;
 mod preinstall_servers;
 mod preinstall_spans;
+mod proxmox_settings;
 mod reference;
 mod release;
 mod released;

@@ -10,7 +10,7 @@ use cias_site::region::RegionPayload;
 
 /// Keys that hold a secret, or get one by mistake: a private key in a public one's place, a token
 /// in a URL.
-const SECRET_KEYS: [(&str, &str); 12] = [
+const SECRET_KEYS: [(&str, &str); 13] = [
     ("site", "root_password_hash"),
     ("site", "ssh_keys"),
     ("site.secrets", "key"),
@@ -20,6 +20,7 @@ const SECRET_KEYS: [(&str, &str); 12] = [
     ("site.secrets", "enrol_host_key_public"),
     ("site.secrets", "vrrp_password"),
     ("site.secrets", "relay_password"),
+    ("site.secrets", "http_proxy"),
     ("site.secrets", "gateway_password_hash"),
     ("gateway", "url"),
     ("notify", "webhook"),

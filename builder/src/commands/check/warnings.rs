@@ -106,7 +106,7 @@ pub(crate) fn about_ceph(loaded: &LoadedSite) -> Vec<String> {
                         system disks are lost: name a storage outside the cluster";
         warnings.push(located(loaded, key, key, sentence));
     }
-    if site.ceph_repository() == "enterprise" {
+    if site.ceph_repository() == "enterprise" && site.secrets.subscription.is_empty() {
         let key = "proxmox.repository";
         let sentence = "unless Ceph is on the ISO, each node waits for it until you have entered \
                         that node's subscription key";

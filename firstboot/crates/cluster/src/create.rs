@@ -8,6 +8,7 @@ use cias_host::hosts;
 use cias_host::outcome::ErrorClass;
 use cias_host::system::System;
 use cias_platform::cluster::{self, daemon, database, pvecm, stack};
+use cias_platform::node_certificate;
 use cias_site::{NodeIdentity, Site};
 use cias_state::step::{Step, StepFinding};
 
@@ -47,6 +48,7 @@ impl CreateClusterStep {
         kept_key::keep(&system.root, &self.site)?;
 
         database::set_aside_stale_key(&system.root)?;
+        node_certificate::mark_new_cluster(&system.root)?;
 
         let create = pvecm::create(self.cluster_name(), &links).timeout(CREATE_TIMEOUT);
         let failure = pvecm::attempt(system.runner, &create)?;

@@ -24,6 +24,8 @@ pub struct Capabilities {
     pub has_firewall: bool,
     /// sshd knows other types of keys than RSA and ECDSA.
     pub has_modern_openssh: bool,
+    /// CIAS adds the VIP to the node's certificate, which takes OpenSSL 3.4.
+    pub names_vip_in_certificates: bool,
     /// What a node adds to its priority, from 1 to 100, in `keepalived.conf`.
     ///
     /// After the third missed advertisement, keepalived waits another (256 - priority) / 256 s.
@@ -73,6 +75,7 @@ const PVE3: Capabilities = Capabilities {
     manages_ceph: false,
     has_firewall: false,
     has_modern_openssh: false,
+    names_vip_in_certificates: false,
     keepalived_priority_offset: 0,
     has_large_ext4: false,
     has_ext3_barriers_by_default: false,
@@ -100,6 +103,7 @@ const PVE9: Capabilities = Capabilities {
     manages_ceph: true,
     has_firewall: true,
     has_modern_openssh: true,
+    names_vip_in_certificates: true,
     keepalived_priority_offset: 150,
     has_large_ext4: true,
     has_ext3_barriers_by_default: true,

@@ -106,6 +106,10 @@ pub mod cias {
     pub const FIREWALL_RULES: &str = "/etc/pve/priv/cias/firewall-rules";
     /// The migration network that CIAS has last given to Proxmox VE.
     pub const MIGRATION_NETWORK: &str = "/etc/pve/priv/cias/migration-network";
+    /// The HTTP proxy that CIAS has last given to Proxmox VE.
+    pub const HTTP_PROXY: &str = "/etc/pve/priv/cias/http-proxy";
+    /// Exists in a cluster whose certificates have named the VIP from its start.
+    pub const VIP_CERTIFICATE_DEFAULT: &str = "/etc/pve/priv/cias/vip-certificate";
     pub const MAILED_EXPIRIES: &str = "/etc/pve/priv/cias/mailed-expiries";
     pub const MAILED_SITE_PROBLEMS: &str = "/etc/pve/priv/cias/health/mailed.json";
     pub const MORE_SITE_PROBLEMS: &str = "/etc/pve/priv/cias/health/mailed-more.json";

@@ -1,11 +1,19 @@
-//! The periodic tasks that keep this node's network current.
+//! The periodic tasks that keep this node's network and its settings of Proxmox VE current.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
+use cias_platform::pmxcfs;
 use cias_site::Site;
 use cias_state::periodic::Task;
 
 use crate::network::{self, ADMISSION_INTERVAL, CHECK_INTERVAL};
+use crate::provision::proxmox_settings::{keep_certificate, retry_failed};
+
+const CERTIFICATE_INTERVAL: Duration = Duration::from_secs(30);
+
+/// Each attempt to activate a subscription asks Proxmox's shop.
+const RETRY_INTERVAL: Duration = Duration::from_mins(15);
 
 pub fn of_node() -> Vec<Task> {
     vec![
@@ -23,6 +31,9 @@ pub fn of_node() -> Vec<Task> {
             None,
             network::follow_guest_ports,
         ),
+        Task::new("certificate", CERTIFICATE_INTERVAL, keep_certificate)
+            .needs(pmxcfs::claims_writable),
+        Task::new("proxmox-settings", RETRY_INTERVAL, retry_failed).needs(pmxcfs::claims_writable),
     ]
 }
 

@@ -178,6 +178,10 @@ pub struct SiteSecrets {
     pub storage: BTreeMap<String, storage::StorageSecret>,
     /// The secrets of the API tokens, by the name of the user.
     pub api_user: BTreeMap<String, String>,
+    /// The URL of the proxy for downloads, which may have a password.
+    pub http_proxy: Option<String>,
+    /// The keys of Proxmox's subscriptions, by the name of the node.
+    pub subscription: BTreeMap<String, String>,
     /// Whether the secrets file was not read, so that no secret counts as missing.
     pub(crate) is_placeholder: bool,
 }

@@ -2,6 +2,7 @@
 
 use serde_json::json;
 
+use crate::proxmox::SUBSCRIPTIONS;
 use crate::redact::secret_part_of_url;
 use crate::{Site, SiteSecrets};
 
@@ -29,6 +30,8 @@ impl SecretValues {
             disk_key,
             storage,
             api_user,
+            http_proxy,
+            subscription,
             is_placeholder: _,
         } = &site.secrets;
         let mut all = Self::default();
@@ -53,6 +56,13 @@ impl SecretValues {
         all.hide(storage.values().map(|secret| &secret.value));
         all.compare("site.secrets.api_user", json!(api_user).to_string());
         all.hide(api_user.values());
+        all.compare(SUBSCRIPTIONS, json!(subscription).to_string());
+        all.hide(subscription.values());
+
+        all.add("site.secrets.http_proxy", http_proxy.as_ref());
+        let login = http_proxy.as_ref().and_then(|url| url.split_once('@'));
+        let password = login.and_then(|(start, _)| start.splitn(3, ':').nth(2));
+        all.hide(&password.map(str::to_owned));
 
         let webhook = site.notify.webhook.as_deref();
         all.compare("notify.webhook", webhook.unwrap_or_default().to_owned());

@@ -174,6 +174,7 @@ static STATE_FILES: &[StateFile] = &[
     file(Node,      "site-file-unconfirmed",       Plain,  Lost,        Carried, Kept),
     file(Node,      "site-maintenance",            Plain,  Lost,        Carried, Kept),
     file(Node,      "skipped-backups.json",        Plain,  Lost,        Carried, Kept),
+    file(Node,      "subscription.json",           Secret, Lost,        Carried, Kept),
     file(Node,      "switched",                    Plain,  Lost,        Carried, Deleted),
     file(Node,      "taken-from",                  Plain,  Lost,        Carried, Kept),
     file(Node,      "trip.json",                   Plain,  Lost,        Carried, Kept),
@@ -207,6 +208,7 @@ static STATE_FILES: &[StateFile] = &[
     file(Cluster,   "health/protected.json",       Plain,  Saved,       Carried, Kept),
     file(Cluster,   "health/scrub.json",           Plain,  Saved,       Carried, Kept),
     file(Cluster,   "hooks.json",                  Secret, Saved,       Carried, Kept),
+    file(Cluster,   "http-proxy",                  Secret, Restored,    Carried, Kept),
     file(Cluster,   "ledger",                      Plain,  Saved,       Carried, Kept),
     file(Cluster,   "liveness",                    Plain,  Saved,       Carried, Kept),
     file(Cluster,   "mailed-expiries",             Plain,  Restored,    Carried, Kept),
@@ -229,6 +231,7 @@ static STATE_FILES: &[StateFile] = &[
     file(Cluster,   "unfinished",                  Plain,  Saved,       Carried, Kept),
     file(Cluster,   "update.json",                 Secret, Saved,       Carried, Kept),
     file(Cluster,   "upgrade",                     Plain,  Saved,       Carried, Kept),
+    file(Cluster,   "vip-certificate",             Plain,  Saved,       Carried, Kept),
 
     file(Published, "cias.json",                   Plain,  Saved,       Carried, Deleted),
     file(Published, "cias-bridges.json",           Plain,  Saved,       Carried, Deleted),

@@ -28,7 +28,7 @@ const ADVICE: [(&str, &str); 9] = [
     ("global.fqdn.", "the names come from --names"),
     (
         "global.subscription-key",
-        "enter each node's own key in the web interface",
+        "give each node its own key in a [[site.secrets.subscription]]",
     ),
     (
         "network.filter.",

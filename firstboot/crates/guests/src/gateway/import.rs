@@ -13,6 +13,7 @@ use cias_host::{files, hex};
 use cias_platform::guests::commands::{self, RestoreOptions};
 use cias_platform::guests::list::GuestList;
 use cias_platform::guests::{config, local, vma};
+use cias_site::Site;
 use cias_site::gateway::{self, ARCHIVE_EXTENSIONS, ARCHIVE_ON_NODE, ArchiveDownload, GatewayKind};
 use cias_site::values::redacted_url;
 use cias_state::step::{EXPECTED_LONG_STEP_DURATION, Step, StepFinding};
@@ -152,7 +153,11 @@ impl ImportGateway {
             archive
         } else {
             let download = self.0.gateway.download.as_ref();
-            download_archive(system, download.context("finding the archive")?)?
+            download_archive(
+                system,
+                &self.0.site,
+                download.context("finding the archive")?,
+            )?
         };
 
         if local::is_being_moved(root, GATEWAY_VM_ID) {
@@ -198,6 +203,7 @@ impl ImportGateway {
 /// matched the site's checksum.
 fn download_archive(
     system: &System,
+    site: &Site,
     ArchiveDownload { url, sha256 }: &ArchiveDownload,
 ) -> Result<String> {
     let partial = system.root.path(&format!("{ARCHIVE_ON_NODE}.part"));
@@ -206,11 +212,14 @@ fn download_archive(
 
     // The URL may be a secret, so it goes through stdin, and wget's messages, which repeat it, are
     // dropped.
-    let command = Command::new("wget")
+    let mut command = Command::new("wget")
         .args(["-i", "-", "-o", "/dev/null", "--tries=3", "--timeout=60"])
         .args(["-O", &partial.display().to_string()])
         .stdin(format!("{url}\n"))
         .timeout(ARCHIVE_TIMEOUT);
+    if let Some(proxy) = site.proxy_for(url) {
+        command = command.env("http_proxy", proxy).env("https_proxy", proxy);
+    }
     let output = system.runner.output(&command)?;
     if output.code != 0 {
         let why = match output.code {

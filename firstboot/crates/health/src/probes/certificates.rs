@@ -1,15 +1,13 @@
 //! Whether the certificates of Proxmox VE and of the gateway's proxy stay valid.
 
 use anyhow::{Context, Result};
-use base64::prelude::{BASE64_STANDARD, Engine};
 use cias_gateway::certificates::Validity;
 use cias_guests::gateway::probe::GatewayProber;
 use cias_host::clock;
 use cias_host::system::{Sysroot, System};
+use cias_platform::node_certificate::first_certificate;
 use cias_platform::pmxcfs;
 use cias_status_page::promises::Problem;
-use x509_cert::Certificate;
-use x509_cert::der::Decode;
 
 use super::calendar::format_local_time;
 use super::{Check, Outcome, ProbedNode, failed, pending, warning};
@@ -70,12 +68,6 @@ fn check_file(root: &Sysroot, path: &str) -> Result<Option<Problem>> {
     let [start, end] =
         [validity.not_before, validity.not_after].map(|it| it.to_unix_duration().as_secs());
     Ok(expiry_problem(path, start, end, clock::unix_now()))
-}
-
-fn first_certificate(pem: &str) -> Option<Certificate> {
-    let (_, rest) = pem.split_once("-----BEGIN CERTIFICATE-----")?;
-    let encoded: String = rest.split('-').next()?.split_whitespace().collect();
-    Certificate::from_der(&BASE64_STANDARD.decode(encoded).ok()?).ok()
 }
 
 /// A short-lived certificate is near its end only in the last sixth of its life.

@@ -212,6 +212,17 @@ fn values_that_need_pve9(site: &Site) -> Vec<(String, String, String)> {
         let problem = "Proxmox VE 3.2 gets no updates any more";
         report("proxmox.repository", problem, "remove the key");
     }
+    if !site.secrets.subscription.is_empty() {
+        let problem = "Proxmox VE 3.2 gets no updates any more";
+        report("site.secrets.subscription", problem, "remove the entries");
+    }
+    let problem = "CIAS does not change the certificates of Proxmox VE 3.2";
+    if site.proxmox.vip_certificate == Some(true) {
+        report("proxmox.vip_certificate", problem, "remove the key");
+    }
+    if site.proxmox.vip_name.is_some() {
+        report("proxmox.vip_name", problem, "remove the key");
+    }
     for name in ["swapsize", "maxvz"] {
         if site.install.size_gib(name) == Some(0) {
             report(

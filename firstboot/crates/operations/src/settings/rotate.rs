@@ -159,6 +159,11 @@ fn unchanged_secrets(site: &Site) -> Vec<&'static str> {
             "site.secrets.relay_password",
             secrets.relay_password.is_some(),
         ),
+        ("site.secrets.http_proxy", secrets.http_proxy.is_some()),
+        (
+            "site.secrets.subscription",
+            !secrets.subscription.is_empty(),
+        ),
         ("site.secrets.storage", !secrets.storage.is_empty()),
         ("notify.webhook", site.notify.webhook.is_some()),
     ];

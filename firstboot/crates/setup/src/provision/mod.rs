@@ -3,6 +3,7 @@
 pub mod declared;
 pub(crate) mod ntp;
 pub mod package_mismatch;
+pub(crate) mod proxmox_settings;
 pub(crate) mod repository;
 
 use anyhow::Result;
@@ -120,6 +121,8 @@ fn ordered_steps(
     }
     steps.push(Box::new(ConfigureKeepalived::new(site, identity)));
     steps.extend(moosefs::steps::steps(site, identity, master_role));
+    // Before the first download.
+    steps.extend(proxmox_settings::steps(site, state, identity));
     if master_role.is_master() {
         // First, because a backup job may name one of these storages.
         steps.extend(declared::steps(site, state));

@@ -5,7 +5,7 @@ use crate::schema::Declaration;
 use crate::schema::Effect::{AtInstallation, AtJoin, AtOnce, ByRotation, Never};
 use crate::schema::declare;
 use crate::shown::Disclosure;
-use crate::{GeneralConfig, SiteSecrets, api_user, keys, storage, values};
+use crate::{GeneralConfig, SiteSecrets, api_user, keys, proxmox, storage, values};
 
 const WANTED_ROOT_HASH: &str = "the hash of root's password, as `openssl passwd -6` makes it";
 
@@ -196,6 +196,8 @@ fn secrets(section: &TableReader) -> SiteSecrets {
             .optional_secret(WANTED_SECRET, values::site_key),
         storage: storage::read_secrets(section),
         api_user: api_user::read_secrets(section),
+        http_proxy: proxmox::read_http_proxy(section),
+        subscription: proxmox::read_subscriptions(section),
         is_placeholder: false,
     };
 

@@ -52,7 +52,8 @@ fn writing_a_declared_default_changes_nothing() {
 #[test]
 fn a_declared_secret_is_neither_quoted_nor_left_in_a_redacted_file() {
     for key in SITE_KEYS.iter().filter(|key| key.is_secret) {
-        let site = site_with_arrays() + "[[site.secrets.storage]]\n[[site.secrets.api_user]]\n";
+        let site = site_with_arrays()
+            + "[[site.secrets.storage]]\n[[site.secrets.api_user]]\n[[site.secrets.subscription]]\n";
         let text = with_key(&site, key, "'a hunter2 '");
         let findings = from_text(&text).unwrap_err();
         assert!(findings.iter().any(|finding| finding.key == key.path));

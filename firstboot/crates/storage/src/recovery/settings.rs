@@ -210,6 +210,9 @@ impl SiteSettings {
     fn without_secrets(&self) -> Self {
         let mut etc_pve = self.etc_pve.clone();
         etc_pve.0.retain(|path, _| !is_secret(path));
+        if let Some(options) = etc_pve.0.get_mut("datacenter.cfg") {
+            cias_platform::http_proxy::remove_secret(&mut options.text);
+        }
         Self {
             etc_pve,
             ..Self::default()

@@ -12,7 +12,7 @@ use cias_site::schema::{Effect, SITE_KEYS};
 
 /// The keys behind the restored settings, and those of alerts and automatic actions. The others
 /// depend on the servers and their cables, or run programs, and are left to `cias site apply`.
-const RECOVERED_KEYS: [&str; 14] = [
+const RECOVERED_KEYS: [&str; 16] = [
     "api_user",
     "backup",
     "guests",
@@ -21,8 +21,10 @@ const RECOVERED_KEYS: [&str; 14] = [
     "nas",
     "notify",
     "power",
+    "proxmox.vip_name",
     "site.mail",
     "site.secrets.api_user",
+    "site.secrets.http_proxy",
     "site.secrets.relay_password",
     "site.secrets.storage",
     "storage",

@@ -11,6 +11,7 @@ use cias_host::system::System;
 use cias_host::wait::Wait;
 use cias_platform::ceph::{self, CephConf, CephDaemons, CephStatus, OsdMap, forming};
 use cias_platform::cluster::members::Members;
+use cias_platform::http_proxy;
 use cias_platform::json_file::{JsonFile, Lenient};
 use cias_platform::{init, pmxcfs, storage};
 use cias_site::Site;
@@ -230,6 +231,10 @@ impl<'a> Pass<'a> {
             wait += ", because those on this node are too old for the cluster's keys";
         }
 
+        // This task may be ahead of the step that sets the proxy.
+        if let Some(proxy) = &self.site.secrets.http_proxy {
+            http_proxy::set(root, Some(proxy))?;
+        }
         forming::install(self.system, release, repository).context(wait.clone())?;
         ensure!(
             !forming::is_too_old_for_keys(root)?,

@@ -1,0 +1,211 @@
+//! The steps for the node's certificate, the HTTP proxy and the subscription.
+//!
+//! Guests run without these, so a failure is only a warning, and the agent tries again.
+
+use std::cell::RefCell;
+
+use anyhow::{Context, Result};
+use cias_host::outcome::ErrorClass;
+use cias_host::system::{Sysroot, System};
+use cias_platform::http_proxy::{self, ProxyState};
+use cias_platform::{node_certificate, pmxcfs, subscription};
+use cias_site::{NodeIdentity, ProxmoxVersion, Site};
+use cias_state::engine;
+use cias_state::journal::{self, Journal, JournalState, PROVISION_STAGE, WorkProgress};
+use cias_state::periodic::TaskNode;
+use cias_state::step::{Step, StepFinding};
+use cias_storage::definitions::step::has_outdated_site;
+
+struct ProxmoxSetting {
+    /// The name of the step, and what it does.
+    action: &'static str,
+    is_wanted: fn(&Site) -> bool,
+    check: fn(&Sysroot, &Site, &NodeIdentity) -> Result<Need>,
+    apply: fn(&System, &Site, &NodeIdentity) -> Result<()>,
+}
+
+enum Need {
+    Nothing,
+    Apply,
+    /// Only the administrator can do what this warning says.
+    Administrator(String),
+}
+
+impl Need {
+    fn apply_if(is_due: bool) -> Self {
+        if is_due { Self::Apply } else { Self::Nothing }
+    }
+}
+
+const CERTIFICATE: ProxmoxSetting = ProxmoxSetting {
+    action: "update the node's certificate",
+    is_wanted: |site| site.proxmox.version != Some(ProxmoxVersion::Pve3),
+    check: |root, site, node| node_certificate::is_due(root, site, node).map(Need::apply_if),
+    apply: node_certificate::update,
+};
+
+const PROXY: ProxmoxSetting = ProxmoxSetting {
+    action: "set the HTTP proxy",
+    is_wanted: |site| site.secrets.http_proxy.is_some(),
+    check: check_proxy,
+    apply: |system, site, _| http_proxy::set(&system.root, site.secrets.http_proxy.as_deref()),
+};
+
+/// It follows the proxy, through which Proxmox VE asks its shop.
+const SUBSCRIPTION: ProxmoxSetting = ProxmoxSetting {
+    action: "activate the subscription",
+    is_wanted: |site| !site.secrets.subscription.is_empty(),
+    check: check_subscription,
+    apply: |system, site, node| {
+        let key = site.secrets.subscription.get(&node.name);
+        subscription::activate(system, key.context("finding the node's key")?)
+    },
+};
+
+fn check_proxy(root: &Sysroot, site: &Site, _: &NodeIdentity) -> Result<Need> {
+    // `cias plan` also asks before there is a cluster.
+    if !pmxcfs::is_mounted(root) {
+        return Ok(Need::Apply);
+    }
+    let state = ProxyState::read(root, site.secrets.http_proxy.as_deref())?;
+    if state.is_conflict() {
+        let warning = "site.secrets.http_proxy is not applied, because the datacenter's options \
+                       name another proxy: remove that one, and run `cias run`";
+        return Ok(Need::Administrator(warning.to_owned()));
+    }
+    Ok(Need::apply_if(state.is_due()))
+}
+
+fn check_subscription(root: &Sysroot, site: &Site, node: &NodeIdentity) -> Result<Need> {
+    let name = &node.name;
+    Ok(match site.secrets.subscription.get(name) {
+        None if site.secrets.subscription.is_empty() => Need::Nothing,
+        None if subscription::current_key(root)?.is_some() => Need::Nothing,
+        None => Need::Administrator(format!(
+            "{name} has no subscription: add a [[site.secrets.subscription]] with that name"
+        )),
+        Some(key) if subscription::was_activated(root, key)? => Need::Nothing,
+        Some(key) if subscription::has_other_key(root, key)? => Need::Administrator(format!(
+            "the site's subscription key for {name} is not applied, because the node has another: \
+             run `pvesubscription delete` and `cias run` there"
+        )),
+        Some(_) => Need::Apply,
+    })
+}
+
+/// A step stays once it has run, so that it notices the removal of its key.
+pub(super) fn steps(site: &Site, state: &JournalState, node: &NodeIdentity) -> Vec<Box<dyn Step>> {
+    let mut steps: Vec<Box<dyn Step>> = Vec::new();
+    for setting in [&CERTIFICATE, &PROXY, &SUBSCRIPTION] {
+        let mut earlier = state.stages.iter().flat_map(|stage| &stage.steps);
+        if (setting.is_wanted)(site) || earlier.any(|step| step.name == setting.action) {
+            steps.push(Box::new(ProxmoxSettingStep {
+                setting,
+                site: site.clone(),
+                node: node.clone(),
+                failure: RefCell::default(),
+            }));
+        }
+    }
+    steps
+}
+
+impl ProxmoxSetting {
+    /// A node that lacks the cluster's site file would bring old settings back.
+    fn need(&self, root: &Sysroot, site: &Site, node: &NodeIdentity) -> Result<Need> {
+        if has_outdated_site(root)? {
+            return Ok(Need::Nothing);
+        }
+        (self.check)(root, site, node)
+    }
+
+    /// For the agent: does what the step would, and ends the warning about its failure.
+    fn catch_up(&self, node: &TaskNode) -> Result<()> {
+        let (site, identity) = (node.site()?, node.identity()?);
+        match self.need(node.root, &site, &identity)? {
+            Need::Nothing => {}
+            Need::Apply => (self.apply)(node.system, &site, &identity).context(self.action)?,
+            Need::Administrator(_) => return Ok(()),
+        }
+        if !self.has_warning(node.root)? {
+            return Ok(());
+        }
+
+        Journal::open(node.root)?.update(|state| {
+            let stage = state.stage_mut(PROVISION_STAGE);
+            if let Some(step) = stage.steps.iter_mut().find(|it| it.name == self.action) {
+                step.progress = WorkProgress::Done;
+                step.warnings.clear();
+            }
+            if stage.progress.is_done() {
+                engine::mark_stage_done(stage);
+            }
+        })
+    }
+
+    fn has_warning(&self, root: &Sysroot) -> Result<bool> {
+        let stages = journal::read(root)?.unwrap_or_default().stages;
+        let mut steps = stages.iter().flat_map(|stage| &stage.steps);
+        Ok(steps.any(|it| it.name == self.action && it.progress == WorkProgress::Warning))
+    }
+}
+
+/// Renews the certificate, and adds the VIP again after `pvecm updatecerts --force`.
+pub(crate) fn keep_certificate(node: &TaskNode) -> Result<()> {
+    CERTIFICATE.catch_up(node)
+}
+
+/// Repeats only what has failed: during `cias site apply`, a node that still has the old file would
+/// otherwise put the old proxy back.
+pub(crate) fn retry_failed(node: &TaskNode) -> Result<()> {
+    for setting in [PROXY, SUBSCRIPTION] {
+        if setting.has_warning(node.root)? {
+            setting.catch_up(node)?;
+        }
+    }
+    Ok(())
+}
+
+struct ProxmoxSettingStep {
+    setting: &'static ProxmoxSetting,
+    site: Site,
+    node: NodeIdentity,
+    /// The warning, once the setting has failed in this run.
+    failure: RefCell<Option<String>>,
+}
+
+impl ProxmoxSettingStep {
+    fn warning_for(&self, error: anyhow::Error) -> Result<String> {
+        if ErrorClass::of(&error) == ErrorClass::Interrupted {
+            return Err(error);
+        }
+        let action = self.setting.action;
+        Ok(format!("could not {action}, and tries again: {error:#}"))
+    }
+}
+
+impl Step for ProxmoxSettingStep {
+    fn name(&self) -> &'static str {
+        self.setting.action
+    }
+
+    fn check(&self, system: &System) -> Result<StepFinding> {
+        if let Some(failure) = self.failure.borrow().clone() {
+            return Ok(StepFinding::warnings([failure]));
+        }
+        let need = self.setting.need(&system.root, &self.site, &self.node);
+        Ok(match need {
+            Ok(Need::Nothing) => StepFinding::done(),
+            Ok(Need::Apply) => StepFinding::todo(self.setting.action),
+            Ok(Need::Administrator(warning)) => StepFinding::warnings([warning]),
+            Err(error) => StepFinding::warnings([self.warning_for(error)?]),
+        })
+    }
+
+    fn apply(&self, system: &System) -> Result<Vec<String>> {
+        if let Err(error) = (self.setting.apply)(system, &self.site, &self.node) {
+            self.failure.replace(Some(self.warning_for(error)?));
+        }
+        Ok(Vec::new())
+    }
+}
