@@ -43,6 +43,7 @@ mod state_files;
 mod storage_key;
 mod update;
 mod upgrade;
+mod vip_certificate;
 mod watchers;
 
 use anyhow::Result;
@@ -456,6 +457,12 @@ pub(crate) const ALL: &[Scenario] = &[
         description: "a start order takes a guest out of HA, a reset is mailed, the firewall has our rules, and a container's backup spares the system disk",
         image: ImageVariant::Pve9,
         run: |lab| run_on_cluster(lab, "ha-side-effects", 3, ha_side_effects::run),
+    },
+    Scenario {
+        name: "vip-certificate",
+        description: "a client that trusts the cluster's CA reaches the VIP through a takeover; a proxy and subscriptions are applied, and a hardened sshd is found",
+        image: ImageVariant::Pve9,
+        run: |lab| run_on_cluster(lab, "vip-certificate", 3, vip_certificate::run),
     },
     Scenario {
         name: "update",
