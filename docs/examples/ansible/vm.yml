@@ -1,46 +1,32 @@
 # Creates and starts a VM, or removes it with `-e state=absent`. It uses the token of docs/how-to/add-an-api-user.md.
 #
-# Save this file beside a copy of a node's /etc/pve/pve-root-ca.pem, enter your nodes and an unused VMID, and export
+# Save this file beside a copy of a node's /etc/pve/pve-root-ca.pem, enter the VIP, a node and an unused VMID, and export
 # TOKEN_SECRET. The playbook needs the collection community.proxmox 1.4 or later, which
 # `pip install ansible proxmoxer requests` provides.
 #
 # Python 3.13 and later refuse a CA without the extension keyUsage, as made by pve-cluster before 9.1.2. For such a
 # cluster, use an older Python, or give the nodes certificates of your own.
 #
-# To test the token alone, put a node's address into NODE. This then prints 200:
+# To test the token alone, put the VIP into VIP. This then prints 200:
 #
 #   printf 'Authorization: PVEAPIToken=ansible@pve!ci=%s' "$TOKEN_SECRET" |
-#       curl -sS --cacert pve-root-ca.pem -H @- -o /dev/null -w '%{http_code}\n' "https://$NODE:8006/api2/json/nodes"
+#       curl -sS --cacert pve-root-ca.pem -H @- -o /dev/null -w '%{http_code}\n' "https://$VIP:8006/api2/json/nodes"
 - name: Manage one VM
   hosts: localhost
   gather_facts: false
   vars:
-    nodes:
-      pve1: 192.168.1.11
-      pve2: 192.168.1.12
-      pve3: 192.168.1.13
+    vip: 192.168.1.10
+    node: pve1
     vmid: 200
     state: present
   environment:
     REQUESTS_CA_BUNDLE: "{{ playbook_dir }}/pve-root-ca.pem"
 
   tasks:
-    # No certificate names the VIP, and every node serves the whole cluster's API.
-    - name: Find the nodes that answer
-      ansible.builtin.wait_for:
-        host: "{{ item.value }}"
-        port: 8006
-        timeout: 5
-      loop: "{{ nodes | dict2items }}"
-      register: probes
-      ignore_errors: true
-
-    - name: Use the first of them
-      vars:
-        node: "{{ (probes.results | reject('failed') | first).item }}"
+    - name: Use the cluster's API
       module_defaults:
         community.proxmox.proxmox_kvm:
-          api_host: "{{ node.value }}"
+          api_host: "{{ vip }}"
           api_user: ansible@pve
           api_token_id: ci
           api_token_secret: "{{ lookup('env', 'TOKEN_SECRET') }}"
@@ -51,7 +37,7 @@
         - name: Create the VM
           when: state == 'present'
           community.proxmox.proxmox_kvm:
-            node: "{{ node.key }}"
+            node: "{{ node }}"
             name: example
             memory: 1024
             onboot: true
