@@ -5,8 +5,9 @@ use std::os::unix::process::ExitStatusExt;
 use std::process::Command;
 
 use cias_host::needs_program;
+use cias_machine::install::site_check;
 
-use crate::support::node::{Node, PINNED_FOUNDER};
+use crate::support::node::{Node, PINNED_FOUNDER, site_with};
 use crate::support::pve9::fresh_node;
 
 const NAME: &str = "pve-rack-a-0-1";
@@ -336,4 +337,28 @@ fn all_three_are_finished_after_a_power_cut_at_any_point() {
             assert_eq!(node.read(file), uninterrupted.read(file), "point {point}");
         }
     }
+}
+
+#[test]
+fn proxmox_ve_3_2_refuses_all_keys_but_the_proxy() {
+    let check = |site: &cias_site::Site| {
+        site_check::ensure_values_supported(cias_platform::Platform::Pve3, "site.toml", site)
+    };
+    for (keys, named) in [
+        (
+            "[proxmox]\nvip_certificate = true",
+            "proxmox.vip_certificate",
+        ),
+        ("[proxmox]\nvip_name = 'a.lan'", "proxmox.vip_name"),
+        (&subscription(KEY), "site.secrets.subscription"),
+    ] {
+        let error = check(&site_with(keys)).unwrap_err().to_string();
+        assert!(error.contains(named), "{error}");
+    }
+
+    let node = Node::new("fresh-node", PINNED_FOUNDER);
+    set_secrets(&node, &proxy_key(PROXY), "");
+    node.assert_exit(0, &["run"]);
+    assert_eq!(node.read(OPTIONS), format!("http_proxy: {PROXY}\n"));
+    assert_eq!(node.read(APT_CONF), "");
 }

@@ -9,7 +9,7 @@ use cias_host::outcome::ErrorClass;
 use cias_host::system::{Sysroot, System};
 use cias_platform::http_proxy::{self, ProxyState};
 use cias_platform::{node_certificate, pmxcfs, subscription};
-use cias_site::{NodeIdentity, ProxmoxVersion, Site};
+use cias_site::{NodeIdentity, Site};
 use cias_state::engine;
 use cias_state::journal::{self, Journal, JournalState, PROVISION_STAGE, WorkProgress};
 use cias_state::periodic::TaskNode;
@@ -39,7 +39,7 @@ impl Need {
 
 const CERTIFICATE: ProxmoxSetting = ProxmoxSetting {
     action: "update the node's certificate",
-    is_wanted: |site| site.proxmox.version != Some(ProxmoxVersion::Pve3),
+    is_wanted: |_| true,
     check: |root, site, node| node_certificate::is_due(root, site, node).map(Need::apply_if),
     apply: node_certificate::update,
 };
@@ -127,11 +127,14 @@ impl ProxmoxSetting {
             Need::Apply => (self.apply)(node.system, &site, &identity).context(self.action)?,
             Need::Administrator(_) => return Ok(()),
         }
-        if !self.has_warning(node.root)? {
+        self.end_warning(node.root)
+    }
+
+    fn end_warning(&self, root: &Sysroot) -> Result<()> {
+        if !self.has_warning(root)? {
             return Ok(());
         }
-
-        Journal::open(node.root)?.update(|state| {
+        Journal::open(root)?.update(|state| {
             let stage = state.stage_mut(PROVISION_STAGE);
             if let Some(step) = stage.steps.iter_mut().find(|it| it.name == self.action) {
                 step.progress = WorkProgress::Done;
@@ -207,5 +210,38 @@ impl Step for ProxmoxSettingStep {
             self.failure.replace(Some(self.warning_for(error)?));
         }
         Ok(Vec::new())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use cias_host::testing::Tree;
+    use cias_platform::programs::Pve9Fake;
+    use cias_site::testing::example_site;
+
+    use super::*;
+
+    #[test]
+    fn a_failure_is_a_warning_of_the_stage_until_the_agent_ends_it() {
+        let tree = Tree::from_text("/run/cias/\n/var/lib/cias/\n");
+        let root = tree.root();
+        let mut site = example_site();
+        // Without /etc/pve, the proxy cannot be set.
+        site.secrets.http_proxy = Some("http://proxy:80".to_owned());
+        let steps = steps(
+            &site,
+            &JournalState::default(),
+            &site.founder_identity(None),
+        );
+        let mut journal = Journal::open(&root).unwrap();
+        let fake = Pve9Fake::default();
+        engine::run_stage(PROVISION_STAGE, &steps, &fake.on(tree.root()), &mut journal).unwrap();
+        drop(journal);
+        let progress = || journal::read(&root).unwrap().unwrap().stages[0].progress;
+
+        CERTIFICATE.end_warning(&root).unwrap();
+        assert_eq!(progress(), WorkProgress::Warning);
+        PROXY.end_warning(&root).unwrap();
+        assert_eq!(progress(), WorkProgress::Done);
     }
 }
