@@ -67,7 +67,7 @@ pub(super) fn run(rack: &mut Rack) -> Result<()> {
 fn apply_keys(rack: &Rack) -> Result<()> {
     let mut site = rack.site.clone();
     site["proxmox"]["vip_name"] = value(VIP_NAME);
-    site["site"]["secrets"]["http_proxy"] = value("http://me:hunter2@127.0.0.1:3128");
+    site["site"]["secrets"]["http_proxy"] = value("http://me:hunter2@localhost:3128");
     let mut lines = vec![site.to_string()];
     for (index, server) in rack.servers.iter().enumerate() {
         server.write_file("/usr/bin/pvesubscription", 0o755, PVESUBSCRIPTION)?;
@@ -81,7 +81,7 @@ fn apply_keys(rack: &Rack) -> Result<()> {
 
     for (index, server) in rack.servers.iter().enumerate() {
         server.run(
-            "grep -x 'http_proxy: http://me:hunter2@127.0.0.1:3128' /etc/pve/datacenter.cfg",
+            "grep -x 'http_proxy: http://me:hunter2@localhost:3128' /etc/pve/datacenter.cfg",
         )?;
         server.run("apt-config dump Acquire::http::Proxy | grep hunter2")?;
         server.assert_output("cat /etc/subscription", &format!("pve2c-000000000{index}"))?;
