@@ -1,7 +1,7 @@
 //! A stand-in for `pvesm` of Proxmox VE 9.
 //!
 //! From transcript 03: `add` with its refusals, and `status`. Read in the source: `set`, `remove`,
-//! `path`, `free`, and `import`, which here takes a bare raw image. Compared with the real program: the
+//! `path`, `list` of one guest's images, `free`, and `import`, which here takes a bare raw image. Compared with the real program: the
 //! types cifs and pbs, which can be defined but are never online, and their passwords.
 
 use anyhow::{Context, Result, bail, ensure};
@@ -87,6 +87,10 @@ pub fn run(host: &Host, mut args: Args) -> Result<u8> {
             })?;
         }
         "status" => print_status(host, &parse("pvesm status [OPTIONS]", "storage")?)?,
+        "list" => print_images(
+            host,
+            &parse("pvesm list <storage> [OPTIONS]", "content vmid")?,
+        )?,
         "path" => {
             let options = parse("pvesm path <volume>", "")?;
             println!("{}", volume_path(host, options.text("volume"))?.display());
@@ -106,6 +110,25 @@ pub fn run(host: &Host, mut args: Args) -> Result<u8> {
         _ => bail!("ERROR: unknown command 'pvesm {command}'"),
     }
     Ok(0)
+}
+
+fn print_images(host: &Host, options: &Options) -> Result<()> {
+    ensure!(
+        options.text("content") == "images" && options.get("vmid").is_some(),
+        "the stand-in of pvesm lists only the images of one guest"
+    );
+    let (id, vmid) = (options.text("storage"), options.text("vmid"));
+    let directory = storage::activate_by_id(host, id)?.join("images").join(vmid);
+    println!("Volid Format  Type      Size VMID");
+    for entry in std::fs::read_dir(directory).into_iter().flatten() {
+        let entry = entry?;
+        let (name, size) = (entry.file_name(), entry.metadata()?.len());
+        println!(
+            "{id}:{vmid}/{} raw     images  {size} {vmid}",
+            name.display()
+        );
+    }
+    Ok(())
 }
 
 fn edit(

@@ -45,7 +45,8 @@ pub fn start_all(host: &Host) -> Result<()> {
     }
 
     for guest in boot_sequence(host) {
-        if guest.value("onboot:") != "1" || guest.pid(host).is_some() {
+        let is_template = guest.value("template:") == "1";
+        if guest.value("onboot:") != "1" || is_template || guest.pid(host).is_some() {
             continue;
         }
         nodes::require_quorum(host)?;

@@ -2,6 +2,7 @@
 //! source; no transcript has a running guest.
 
 pub mod boot;
+pub mod cloud_image;
 pub mod identity;
 pub mod migrate;
 pub mod pct;

@@ -3,7 +3,7 @@
 
 use anyhow::{Result, bail};
 
-use super::{find, launch, memory, name, run_common, settings, state, vmid};
+use super::{cloud_image, find, launch, memory, name, run_common, settings, state, vmid};
 use crate::args::Args;
 use crate::db::vm::GuestKind::Qemu;
 use crate::guests::{Guest, find_guest_on, local_guests};
@@ -11,7 +11,7 @@ use crate::host::Host;
 use crate::pve9::options::Options;
 
 const SETTINGS: &str = "agent args balloon bios boot bootdisk cores cpu efidisk# hostpci# ide# \
-    kvm? lock machine memory name net# onboot? ostype protection? sata# scsi# scsihw serial# \
+    ipconfig# sshkeys kvm? lock machine memory name net# onboot? ostype protection? sata# scsi# scsihw serial# \
     sockets startup tablet? tags template? tpmstate# usb# vga virtio# virtiofs#";
 
 pub fn run(host: &Host, mut args: Args) -> Result<u8> {
@@ -23,6 +23,7 @@ pub fn run(host: &Host, mut args: Args) -> Result<u8> {
             "qm set <vmid> [OPTIONS]",
             format!("{SETTINGS} delete skiplock?"),
         ),
+        "clone" => ("qm clone <vmid> <newid> [OPTIONS]", "full? name".into()),
         "status" => ("qm status <vmid> [OPTIONS]", String::new()),
         "config" => ("qm config <vmid> [OPTIONS]", String::new()),
         "unlock" => ("qm unlock <vmid>", String::new()),
@@ -40,11 +41,13 @@ pub fn run(host: &Host, mut args: Args) -> Result<u8> {
         ),
         _ => bail!("ERROR: unknown command 'qm {command}'"),
     };
-    let options = Options::parse(usage, &known, &args.remaining)?;
+    let mut options = Options::parse(usage, &known, &args.remaining)?;
+    cloud_image::read_keys(&mut options)?;
 
     match (command.as_str(), options.get("migratedfrom")) {
         ("list", _) => print_list(host),
         ("create", _) => settings::create(host, Qemu, &options)?,
+        ("clone", _) => cloud_image::clone(host, &options)?,
         ("set", _) => settings::set(host, Qemu, &options)?,
         ("resume", _) => find(host, Qemu, vmid(&options)?)?.resume(host)?,
         ("start", Some(node)) => {

@@ -8,7 +8,8 @@ use std::fs;
 use anyhow::{Context, Result, ensure};
 
 use super::{
-    find, identity, noun, random_bytes, random_uuid, require_unlocked, reserve, start, vmid,
+    cloud_image, find, identity, noun, random_bytes, random_uuid, require_unlocked, reserve, start,
+    vmid,
 };
 use crate::db::vm::GuestKind;
 use crate::guests::Guest;
@@ -68,10 +69,10 @@ fn require_storages(host: &Host, kind: GuestKind, options: &Options) -> Result<(
     clippy::cast_sign_loss,
     reason = "a size in KiB, which is rounded up first"
 )]
-fn complete(host: &Host, guest: &Guest, config: &mut VmConfig) -> Result<()> {
+pub(super) fn complete(host: &Host, guest: &Guest, config: &mut VmConfig) -> Result<()> {
     for (key, storage, gibibytes) in wanted_disks(config) {
-        let size = (gibibytes * 1024.0 * 1024.0).ceil() as u64 * 1024;
-        let (volume, file) = storage::allocate(host, &storage, guest.id)?;
+        let mut size = (gibibytes * 1024.0 * 1024.0).ceil() as u64 * 1024;
+        let (mut volume, file) = storage::allocate(host, &storage, guest.id)?;
         file.set_len(size)?;
         let path = pvesm::volume_path(host, &volume)?;
         println!(
@@ -80,13 +81,22 @@ fn complete(host: &Host, guest: &Guest, config: &mut VmConfig) -> Result<()> {
         );
 
         let drive = crate::guests::config::Drive::new(&key, &config.values[&key]);
+        let source = drive.option("import-from");
+        if let Some(source) = source {
+            size = cloud_image::import(host, source, &volume)?;
+        }
+        if config.values.get("template").is_some_and(|it| it == "1") {
+            volume = cloud_image::make_base(host, &volume)?;
+        }
         let setting = drive.restored_setting(&volume, size);
         let setting = setting.replace(",format=raw", "");
+        let setting = setting.replace(&format!(",import-from={}", source.unwrap_or_default()), "");
         if guest.kind == GuestKind::Qemu {
             println!("{key}: successfully created disk '{setting}'");
         }
         config.values.insert(key, setting);
     }
+    cloud_image::create_drive(host, guest, config)?;
 
     for (key, value) in &mut config.values {
         let model = value.split(',').next().unwrap_or_default().to_owned();
@@ -98,7 +108,7 @@ fn complete(host: &Host, guest: &Guest, config: &mut VmConfig) -> Result<()> {
     Ok(())
 }
 
-fn add_machine_defaults(config: &mut VmConfig) -> Result<()> {
+pub(super) fn add_machine_defaults(config: &mut VmConfig) -> Result<()> {
     let is_disk = |key: &&str| !key.starts_with("efidisk") && !key.starts_with("tpmstate");
     let disk = config.drives().map(|drive| drive.key).find(is_disk);
     let nic = config.numbered_settings(&["net"]).next();

@@ -4,6 +4,7 @@
 
 mod backup;
 mod cluster;
+mod download;
 mod firewall;
 
 use anyhow::{Context, Result, ensure};
@@ -77,6 +78,9 @@ fn call(host: &Host, method: &str, path: &str, args: &[String]) -> Result<Option
         }
         ("create", ["nodes", node, "disks", "zfs"]) if is_local(node) => {
             zfs::create_pool(host, &parse("devices name raidlevel")?)?;
+        }
+        ("create", ["nodes", node, "storage", id, "download-url"]) if is_local(node) => {
+            download::download_url(host, id, &parse(download::OPTIONS)?)?;
         }
         ("create", ["nodes", node, "startall"]) if is_local(node) => {
             parse("")?;
