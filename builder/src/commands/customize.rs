@@ -22,7 +22,7 @@ use crate::image::gateway_archive::GatewayArchive;
 use crate::image::manifest::Manifest;
 use crate::image::plan::AddedFile;
 use crate::image::site_files::BootScreen;
-use crate::image::{gateway_archive, manifest, plan, site_files};
+use crate::image::{gateway_archive, manifest, plan, site_files, template_images};
 use crate::io::{output, quote};
 use crate::payload::shipped::{OmittedProgram, PackageSelection};
 use crate::source::secrets::SecretsArgs;
@@ -119,6 +119,7 @@ impl SiteChange {
             &loaded.site,
             GatewayArchive::on_iso(&cias_files, iso).as_ref(),
         )?;
+        template_images::require_on_iso(&loaded.site, &cias_files)?;
 
         // The node program of an older image has other defaults.
         let mut text = cias_site::former_defaults::for_both_releases(&loaded.text)?;

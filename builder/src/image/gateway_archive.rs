@@ -22,7 +22,7 @@ pub(crate) const GATEWAY_VM_CONFIG: &str =
     include_str!("../../../overlay/gateway/qemu-server.conf");
 
 /// The largest file that an ISO stores in one extent.
-const MAX_ARCHIVE_BYTES: u64 = (4 << 30) - BLOCK_BYTES;
+pub(super) const MAX_ARCHIVE_BYTES: u64 = (4 << 30) - BLOCK_BYTES;
 /// In an unpacked archive, the VM's configuration is within this many bytes from the start.
 const CONFIG_SEARCH_BYTES: u64 = 80 << 10;
 

@@ -6,3 +6,4 @@ pub mod manifest;
 pub(crate) mod plan;
 pub mod site_files;
 pub(crate) mod stock_view;
+pub(crate) mod template_images;

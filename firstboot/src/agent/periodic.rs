@@ -13,6 +13,7 @@ pub(crate) fn start(root: &Sysroot) {
     start_all(root, cias_master::tasks::of_node(root));
     start_all(root, cias_setup::tasks::of_node());
     start_all(root, cias_hooks::tasks::of_node(root));
+    start_all(root, cias_health::updates::tasks(root));
     start_all(root, cias_operations::watch::tasks::of_node(root));
 }
 

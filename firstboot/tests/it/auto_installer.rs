@@ -104,6 +104,20 @@ fn the_installer_is_asked_to_power_off_and_to_make_neither_swap_nor_a_thin_pool(
 }
 
 #[test]
+fn the_image_of_a_template_is_copied_from_the_media() {
+    needs_root!();
+    let server = BootedServer::new(512);
+    server.write("cdrom/cias/cias-image-deb.raw", "a disk");
+    server.set_site(BUILD, |site| {
+        format!("{site}[[template]]\nname = 'deb'\nvmid = 9000\nfile = 'images/cloud.raw'\n")
+    });
+    server.boot().assert_says(0, DONE);
+
+    let read = |root: &std::path::Path| fs::read(root.join("var/lib/vz/import/cias-image-deb.raw"));
+    assert_eq!(server.with_root_mounted(read).unwrap(), b"a disk");
+}
+
+#[test]
 fn an_older_installer_is_not_asked_to_pin_names_and_a_bios_needs_no_efi_variables() {
     needs_root!();
     let server = BootedServer::new(512);

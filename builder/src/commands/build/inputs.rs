@@ -9,10 +9,10 @@ use cias_host::runner::Runner;
 
 use super::BuildArgs;
 use crate::formats::iso9660::IsoImage;
-use crate::image::gateway_archive;
 use crate::image::gateway_archive::GatewayArchive;
 use crate::image::manifest::ToolVersions;
 use crate::image::plan::{AddedFile, BootFiles, ByteRange};
+use crate::image::{gateway_archive, template_images};
 use crate::io::{stdout_image, workdir};
 use crate::payload::ceph;
 use crate::payload::local_debs::LocalDeb;
@@ -41,6 +41,7 @@ pub(crate) struct BuildPayload {
     /// The user's packages, from which those to be added are chosen.
     pub(crate) local_debs: Vec<LocalDeb>,
     pub(crate) gateway_vm: Option<AddedFile>,
+    pub(crate) template_images: Vec<AddedFile>,
 }
 
 /// What the probes found out about a usable ISO.
@@ -107,6 +108,7 @@ pub(crate) fn open_and_check(
     let gateway_vm = gateway_archive
         .map(|archive| checked_gateway_file(archive, interrupt))
         .transpose()?;
+    let template_images = template_images::files_for_iso(&site_file.site, &args.site, interrupt)?;
     let overwritten_bytes = read_ranges(image, &probed.overwritten)?;
 
     let inputs = BuildInputs {
@@ -122,6 +124,7 @@ pub(crate) fn open_and_check(
         node_program,
         local_debs,
         gateway_vm,
+        template_images,
     };
     Ok((inputs, payload))
 }

@@ -136,6 +136,7 @@ impl BuildSteps<'_> {
             .plan_changes(stock, &probed.boot_files, additions)?;
         let has_gateway_vm = payload.gateway_vm.is_some();
         plan.added.extend(payload.gateway_vm);
+        plan.added.extend(payload.template_images);
         let stock_sectors = self.inputs.overwritten_bytes.clone();
         plan.add(manifest::STOCK_SECTORS_PATH, 0o644, stock_sectors);
         debug!(

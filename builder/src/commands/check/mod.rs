@@ -15,6 +15,7 @@ pub(super) use plan::{SitePlan, describe_node};
 use serde_json::json;
 pub(super) use warnings::{NO_GATEWAY_PASSWORD, about_ceph};
 
+use crate::image::template_images;
 use crate::io::{output, quote};
 use crate::payload::shipped::{OmittedProgram, PackageSelection};
 use crate::payload::{ceph, local_debs};
@@ -149,6 +150,12 @@ fn print_plan(
     .concat();
     if let Some(iso) = &args.iso {
         warnings.extend(ceph::check_release(&loaded.site, iso, &args.packages)?);
+    }
+    // Only `build` needs the images.
+    for template in template_images::templates_with_file(&loaded.site) {
+        if let Err(error) = template_images::open(template, &args.site) {
+            warnings.push(format!("{error:#}"));
+        }
     }
     let elects_master = plan::can_fail_over(&loaded.site, selection);
     let actions = automatic::actions(&loaded.site, family.fencer(), elects_master);

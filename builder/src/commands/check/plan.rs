@@ -7,6 +7,7 @@ use std::net::Ipv4Addr;
 use cias_gateway::vm::GATEWAY_VM_ID;
 use cias_machine::facts::minimum::DEFAULT_PRIORITY;
 use cias_site::networks::{ExtraNetwork, Traffic};
+use cias_site::template::TemplateConfig;
 use cias_site::vrid::virtual_router_id;
 use cias_site::{
     DiskFilter, MAX_NODES, MachineEntry, NasConfig, NicRules, NodeIdentity, Site, ceph, gateway,
@@ -271,6 +272,7 @@ impl SitePlan {
                 user.name, user.token, user.role
             );
         }
+        text.extend(site.template.iter().map(template_line));
         for nas in &self.nas {
             let name = &nas.name;
             let content = nas.content.join(", ");
@@ -310,6 +312,11 @@ impl SitePlan {
 /// A Master's successor needs the VIP, and MooseFS's metadata unless the site has turned MooseFS off.
 pub(super) fn can_fail_over(site: &Site, selection: &PackageSelection) -> bool {
     selection.has_keepalived() && (selection.has_moosefs() || !site.moosefs.enable)
+}
+
+fn template_line(template: &TemplateConfig) -> String {
+    let (name, vmid, origin) = (&template.name, template.vmid, template.origin());
+    format!("template  {name} as VM {vmid}, from {origin}\n")
 }
 
 fn ceph_lines(site: &Site) -> String {

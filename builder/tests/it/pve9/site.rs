@@ -1,5 +1,7 @@
 //! A site file for an ISO of Proxmox VE 9: `init`, the findings, and the plan.
 
+use cias_builder::formats::iso9660::IsoImage;
+
 use super::{bench, run, stdout_of};
 use crate::bench::{HASH, TestBench, assert_refused};
 use crate::common;
@@ -59,6 +61,40 @@ fn keys_that_a_node_would_not_follow_are_findings_of_each_command() {
     // The same site suits Proxmox VE 3.2.
     crate::bench::name_pve3_in(&bench.path().join("changed.toml"));
     stdout_of(run(&bench, "check changed.toml"));
+}
+
+#[test]
+fn the_file_of_a_template_goes_onto_the_iso() {
+    let bench = bench();
+    bench.built();
+    let template = b"\n[[template]]\nname = 'deb'\nvmid = 9000\nfile = 'cloud.img'\n";
+    let site = [&bench.bytes("site.toml")[..], template].concat();
+    common::put(bench.path(), "changed.toml", 0o600, &site);
+    let build = "build --iso in.iso --site changed.toml --firstboot cias-firstboot --out new.iso";
+    let assert_is_refused = |line: &str, wanted: &str| {
+        let before = bench.names();
+        assert_refused(&bench, &run(&bench, line), 3, wanted, &before);
+    };
+
+    assert_is_refused(build, "cloud.img: No such file");
+    common::put(bench.path(), "cloud.img", 0o644, b"<html>Not found</html>");
+    assert_is_refused(build, "only qcow2 may end with");
+    let warnings = run(&bench, "check --iso in.iso changed.toml").stderr;
+    assert!(String::from_utf8_lossy(&warnings).contains("only qcow2 may end with"));
+
+    common::put(bench.path(), "cloud.img", 0o644, b"QFI\xfb and a disk");
+    assert_is_refused("customize out.iso --site changed.toml", "not on this ISO");
+    stdout_of(run(&bench, build));
+    stdout_of(run(&bench, "customize new.iso --site changed.toml"));
+    stdout_of(run(&bench, "inspect --verify new.iso"));
+    let built = IsoImage::open(&bench.path().join("new.iso")).unwrap();
+    let found = crate::bench::read(&built, "/cias/cias-image-deb.qcow2");
+    assert_eq!(found, bench.bytes("cloud.img"));
+
+    crate::bench::name_pve3_in(&bench.path().join("changed.toml"));
+    let output = run(&bench, "check changed.toml");
+    assert_eq!(output.status.code(), Some(3));
+    assert!(format!("{output:?}").contains("3.2 has no cloud-init"));
 }
 
 #[test]

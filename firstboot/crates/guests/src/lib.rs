@@ -29,6 +29,7 @@ pub mod self_fencing;
 pub mod set_aside;
 pub mod takeover;
 pub mod tasks;
+pub mod templates;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 #[cfg(test)]

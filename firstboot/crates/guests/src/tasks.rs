@@ -17,6 +17,7 @@ use crate::ha::storage_outage::HaRestarter;
 use crate::ha::{dead_mount, ha_resources, reset_mail};
 use crate::outlook;
 use crate::restore::reused_ids::{REUSED_ID_CHECK_INTERVAL, ReusedIdWatcher};
+use crate::templates::{TEMPLATE_CHECK_INTERVAL, TemplateMaker};
 
 /// How often a node tells the others of its running guests and its snippets.
 const PUBLISH_INTERVAL: Duration = Duration::from_secs(15);
@@ -68,6 +69,17 @@ pub fn of_node(root: &Sysroot) -> Vec<Task> {
             dead_mount::end_ha_vms_without_disks(node.root)
         })
         .only_if(uses_ha),
+        Task::with(
+            "templates",
+            TEMPLATE_CHECK_INTERVAL,
+            TemplateMaker::default(),
+            |maker, node| {
+                let me = node.identity()?.name;
+                maker.run(node.system, &node.site()?, &me, node.is_master()?)
+            },
+        )
+        .only_if(root.is_real() && capabilities::of(root).has_cloud_init)
+        .needs(pmxcfs::claims_writable),
         Task::with(
             "ha-restarts",
             HA_CHECK_INTERVAL,

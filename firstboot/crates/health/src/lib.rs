@@ -21,6 +21,7 @@ pub mod power_cut;
 pub mod probes;
 pub mod status;
 mod tracker;
+pub mod updates;
 
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;

@@ -75,7 +75,7 @@ pub fn refresh_lists(system: &System) -> Result<()> {
     Ok(())
 }
 
-fn full_upgrade_command(options: &[&str]) -> Command {
+pub(crate) fn full_upgrade_command(options: &[&str]) -> Command {
     Command::new("apt-get")
         .args(options.iter().copied())
         // An interrupted run may have left dependencies unmet.

@@ -66,6 +66,8 @@ pub struct Capabilities {
     pub manages_logical_volumes: bool,
     /// A guest's configuration can name a script on a storage, which root then runs.
     pub runs_hook_scripts: bool,
+    /// A VM can be made from a cloud image, and set up by cloud-init.
+    pub has_cloud_init: bool,
 }
 
 const PVE3: Capabilities = Capabilities {
@@ -94,6 +96,7 @@ const PVE3: Capabilities = Capabilities {
     restores_over_placeholders: false,
     manages_logical_volumes: false,
     runs_hook_scripts: false,
+    has_cloud_init: false,
 };
 
 const PVE9: Capabilities = Capabilities {
@@ -124,6 +127,7 @@ const PVE9: Capabilities = Capabilities {
     restores_over_placeholders: true,
     manages_logical_volumes: true,
     runs_hook_scripts: true,
+    has_cloud_init: true,
 };
 
 /// The capabilities of the node or the installer at `root`.

@@ -29,6 +29,7 @@ pub mod keepalived;
 pub mod network;
 pub mod node_certificate;
 pub mod packages;
+pub mod pending_updates;
 mod platform;
 pub mod pmxcfs;
 pub mod programs;

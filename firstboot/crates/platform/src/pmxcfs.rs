@@ -143,6 +143,9 @@ pub mod cias {
     /// The same for its `[[api_user]]` entries.
     pub const DECLARED_API_USERS: &str = "/etc/pve/priv/cias/api-users.json";
 
+    /// Which `[[template]]` entries are made, or are being imported.
+    pub const TEMPLATES: &str = "/etc/pve/priv/cias/templates.json";
+
     /// Exists while `node` lacks the file of the last `cias site apply`.
     pub fn missed_site_file(node: &str) -> String {
         super::node_file(node, "cias-missed-site-file")

@@ -41,6 +41,7 @@ pub mod storage;
 mod syntax;
 mod system_filesystem;
 pub mod tables;
+pub mod template;
 mod validate;
 pub mod values;
 pub mod vrid;
@@ -113,6 +114,8 @@ pub struct Site {
     pub proxmox: ProxmoxConfig,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub api_user: Vec<ApiUserConfig>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub template: Vec<template::TemplateConfig>,
     pub notify: NotifyConfig,
     #[serde(skip_serializing_if = "StatusPageConfig::is_default")]
     pub status_page: StatusPageConfig,

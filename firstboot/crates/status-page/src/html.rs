@@ -13,7 +13,7 @@ use serde::Serialize;
 
 use self::lists::{DiskList, GuestList, Totals};
 use crate::format;
-use crate::snapshot::{Level, Node, Snapshot};
+use crate::snapshot::{Level, Node, NodeUpdates, Snapshot};
 
 const TEMPLATES: [(&str, &str); 9] = [
     ("parts.html", include_str!("../templates/parts.html")),
@@ -107,6 +107,9 @@ impl HtmlRenderer {
         environment.add_filter("count_of", format::count_of);
         environment.add_filter("age", |time: u64, now: u64| {
             format::duration(now.saturating_sub(time))
+        });
+        environment.add_filter("in_words", |updates: Serde<NodeUpdates>| {
+            updates.0.to_string()
         });
         environment.add_function("used_percent", format::used_percent);
         environment.add_function("usage_level", usage_level);

@@ -7,7 +7,9 @@ use std::borrow::Cow;
 use std::fmt::{self, Display};
 
 use crate::format::json_name;
-use crate::snapshot::{Disk, DiskState, Freshness, GuestState, Level, NodeState, Snapshot};
+use crate::snapshot::{
+    Disk, DiskState, Freshness, GuestState, Level, NodeState, NodeUpdates, Snapshot,
+};
 
 pub(crate) const METRICS_CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
@@ -23,6 +25,7 @@ impl Display for Metrics<'_> {
             write_storage(writer, snapshot)?;
             write_ceph(writer, snapshot)?;
             write_disks(writer, snapshot)?;
+            write_updates(writer, snapshot)?;
             write_guests(writer, snapshot)?;
         }
         Ok(())
@@ -309,6 +312,33 @@ fn write_disks(writer: &mut GaugeWriter, snapshot: &Snapshot) -> fmt::Result {
         "Whether a file system is mounted and writable.",
         |disk| u64::from(disk.state == DiskState::Mounted),
     )
+}
+
+fn write_updates(writer: &mut GaugeWriter, snapshot: &Snapshot) -> fmt::Result {
+    let mut write_gauge = |name, help, value_of: fn(&NodeUpdates) -> Option<u64>| {
+        writer.begin(name, help)?;
+        for node in &snapshot.nodes {
+            if let Some(value) = node.updates.as_ref().and_then(value_of) {
+                writer.sample(&[("node", &node.name)], value)?;
+            }
+        }
+        Ok(())
+    };
+
+    write_gauge("updates_known", "Whether apt has current lists.", |it| {
+        Some(it.unknown_reason.is_none().into())
+    })?;
+    write_gauge("updates_pending", "Packages to update.", |it| {
+        it.unknown_reason.is_none().then_some(it.packages as u64)
+    })?;
+    write_gauge(
+        "security_updates_since_timestamp_seconds",
+        "When the oldest pending security update was first seen.",
+        |it| it.security_since,
+    )?;
+    write_gauge("reboot_needed", "Whether a node needs a reboot.", |it| {
+        Some(it.reboot_reason.is_some().into())
+    })
 }
 
 fn write_guests(writer: &mut GaugeWriter, snapshot: &Snapshot) -> fmt::Result {

@@ -13,8 +13,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::promises::HealthReading;
 use crate::snapshot::{
-    CephStorage, Disk, Election, Event, Freshness, Guest, GuestSurvival, Link, NodeLoad, Setup,
-    Storage,
+    CephStorage, Disk, Election, Event, Freshness, Guest, GuestSurvival, Link, NodeLoad,
+    NodeUpdates, Setup, Storage,
 };
 
 /// Every user may read this directory, so no reading may hold a secret.
@@ -130,6 +130,7 @@ pub struct NodeReading {
     pub is_master: bool,
     pub running_guests: BTreeSet<u32>,
     pub load: Option<NodeLoad>,
+    pub updates: Option<NodeUpdates>,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -218,6 +219,7 @@ published! {
     Storage: "storage.json", Duration::from_mins(1);
     CephStorage: "ceph.json", Duration::from_secs(90);
     BackupsReading: "backups.json", Duration::from_mins(20);
+    NodeUpdates: "updates.json", Duration::from_mins(10);
     DoctorReading: "doctor.json", Duration::from_mins(20);
     EventsReading: "events.json", Duration::MAX;
 }

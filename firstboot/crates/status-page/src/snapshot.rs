@@ -4,6 +4,7 @@
 //! seconds unless the name ends with `_ms`. `docs/reference/status.schema.json` describes it.
 
 use std::collections::BTreeSet;
+use std::fmt;
 use std::net::Ipv4Addr;
 
 use serde::{Deserialize, Serialize};
@@ -115,6 +116,40 @@ pub struct Node {
     pub disks: Vec<Disk>,
     /// `None` while the node does not report.
     pub load: Option<NodeLoad>,
+    /// `None` while the node does not report, and on Proxmox VE 3.2.
+    pub updates: Option<NodeUpdates>,
+}
+
+/// What `cias update` would do on a node, by the package lists that the node has.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeUpdates {
+    /// Includes the `security_packages`.
+    pub packages: usize,
+    pub security_packages: usize,
+    /// When the oldest of those was first seen.
+    pub security_since: Option<u64>,
+    /// Why more may be pending.
+    pub unknown_reason: Option<String>,
+    /// `None` if the node needs no reboot.
+    pub reboot_reason: Option<String>,
+}
+
+impl fmt::Display for NodeUpdates {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match (self.packages, &self.unknown_reason) {
+            (0, None) => write!(out, "none")?,
+            (0, Some(_)) => write!(out, "unknown")?,
+            (count, None) => write!(out, "{count} pending")?,
+            (count, Some(_)) => write!(out, "at least {count} pending")?,
+        }
+        if self.security_packages > 0 {
+            write!(out, ", {} for security", self.security_packages)?;
+        }
+        if self.reboot_reason.is_some() {
+            write!(out, "; needs a reboot")?;
+        }
+        Ok(())
+    }
 }
 
 /// How much of a node's memory and processors is in use.

@@ -236,7 +236,11 @@ fn describe_storage(storage: &Storage) -> String {
 fn describe_node(node: &Node) -> String {
     let Some(setup) = &node.setup else {
         let role = if node.is_master { ", Master" } else { "" };
-        return count_of(node.guest_count as u64, "guest") + role;
+        let updates = node
+            .updates
+            .as_ref()
+            .map_or_default(|it| format!(", updates: {it}"));
+        return count_of(node.guest_count as u64, "guest") + role + &updates;
     };
 
     let mut parts = Vec::new();

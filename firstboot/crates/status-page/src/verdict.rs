@@ -58,6 +58,7 @@ fn public_node(node: &Node) -> Node {
         guest_count: 0,
         disks: Vec::new(),
         load: None,
+        updates: None,
     }
 }
 

@@ -31,6 +31,7 @@ use cias_state::slow_step::{SlowStep, WaitRecord};
 use cias_state::update::UpdateRecord;
 use cias_status_page::problem::FindingKind;
 use cias_status_page::promises::ProbeResult;
+use cias_status_page::snapshot::NodeUpdates;
 use cias_storage::moosefs::diskless::{DISKLESS_WARNING, is_diskless};
 use serde::Serialize;
 
@@ -80,6 +81,9 @@ pub struct NodeStatus {
     pub site_maintenance: bool,
     /// Why an unfinished `cias update` needs the administrator.
     pub(crate) update_problem: Option<String>,
+    /// This node's pending updates; `None` on a platform that gets none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) updates: Option<NodeUpdates>,
     /// The results of this node's probes; `None` while it has no fresh ones.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) health: Option<Vec<ProbeResult>>,
@@ -219,6 +223,7 @@ impl NodeStatus {
             votes,
             site_maintenance: site_maintenance.unwrap_or(false),
             update_problem,
+            updates: crate::updates::read(root),
             vip,
             error: status.error.clone().or(waiting_for),
             overdue: WaitRecord::read(root).overdue,

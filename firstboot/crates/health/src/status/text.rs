@@ -64,6 +64,14 @@ impl NodeStatus {
         lines.extend(self.vip.iter().map(vip_line));
         lines.extend(self.votes.iter().flat_map(ElectionStatus::lines));
         lines.extend(self.health.as_deref().map_or_default(crate::status_lines));
+        if let Some(updates) = &self.updates {
+            let reasons = updates.unknown_reason.iter().chain(&updates.reboot_reason);
+            let reasons: Vec<String> = reasons.map(|reason| format!(" ({reason})")).collect();
+            lines.push(format!(
+                "updates of this node: {updates}{}",
+                reasons.concat()
+            ));
+        }
         lines.extend(self.update_problem.clone());
         if self.site_maintenance {
             lines.push(

@@ -121,6 +121,13 @@ pub fn postinstall(options: &PostinstallOptions, runner: &dyn Runner) -> Result<
         let beside_region = options.region.with_file_name(archive_name);
         copy_gateway_archive(&beside_region, &in_target(ARCHIVE_ON_NODE))?;
     }
+    for template in &site.template {
+        // Every server gets the image, because any of them may be the Master. A download has none.
+        let image = options.region.with_file_name(template.image_name());
+        if image.exists() {
+            copy_large_file(&image, &in_target(&template.image_on_node()))?;
+        }
+    }
 
     if installer.installs_sysvinit {
         disable_moosefs_services(&options.target, runner)?;
@@ -165,10 +172,14 @@ fn copy_gateway_archive(archive: &Path, to: &Path) -> Result<()> {
         return Ok(());
     };
 
+    copy_large_file(&from, &to.with_extension(&extension[1..]))
+}
+
+fn copy_large_file(from: &Path, to: &Path) -> Result<()> {
     files::create_dir(&to.with_file_name(""), 0o755)?;
-    files::write_with(&to.with_extension(&extension[1..]), 0o600, |file| {
-        std::fs::File::open(&from)
-            .and_then(|mut archive| std::io::copy(&mut archive, file))
+    files::write_with(to, 0o600, |file| {
+        std::fs::File::open(from)
+            .and_then(|mut source| std::io::copy(&mut source, file))
             .with_context(|| format!("copying {}", from.display()))?;
         Ok(())
     })

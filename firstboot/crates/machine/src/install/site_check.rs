@@ -208,6 +208,10 @@ fn values_that_need_pve9(site: &Site) -> Vec<(String, String, String)> {
         let problem = "Proxmox VE 3.2 has no API tokens";
         report("api_user[0].name", problem, "remove each [[api_user]]");
     }
+    if !site.template.is_empty() {
+        let problem = "Proxmox VE 3.2 has no cloud-init";
+        report("template[0].name", problem, "remove each [[template]]");
+    }
     if site.proxmox.repository.is_some() {
         let problem = "Proxmox VE 3.2 gets no updates any more";
         report("proxmox.repository", problem, "remove the key");

@@ -16,6 +16,7 @@ pub mod presence;
 mod pve9_tests;
 pub mod settings;
 pub mod snippets;
+pub mod template;
 pub mod vma;
 pub mod volume;
 

@@ -24,6 +24,7 @@ use cias_platform::network::pve_firewall_rules;
 use cias_platform::pmxcfs::{self, STORAGE_CFG};
 use cias_platform::storage::{self, parse_storage_cfg};
 use cias_site::gateway::ARCHIVE_ON_NODE;
+use cias_site::template::SHIPPED_IMAGE_PREFIX;
 use cias_site::{Site, installed};
 use cias_state::journal;
 use cias_storage::definitions::config::{LOCAL_BACKUP_STORAGE, wanted_storages};
@@ -194,7 +195,7 @@ fn is_management_chunk(path: &Path) -> bool {
         || write_probe::read_single_block(path).is_some_and(is_inventory)
 }
 
-/// Directories, links and the gateway's archive are there from the setup on, and do not count.
+/// Directories, links, the gateway's archive and the ISO's cloud images are there from the setup on, and do not count.
 fn ensure_no_files(root: &Sysroot, directory: &Path) -> Result<()> {
     let context = || format!("reading {}", directory.display());
     let entries = match std::fs::read_dir(directory) {
@@ -209,8 +210,12 @@ fn ensure_no_files(root: &Sysroot, directory: &Path) -> Result<()> {
         let is_archive = path
             .to_string_lossy()
             .starts_with(&*root.path(ARCHIVE_ON_NODE).to_string_lossy());
+        let is_image = entry
+            .file_name()
+            .to_string_lossy()
+            .starts_with(SHIPPED_IMAGE_PREFIX);
         ensure!(
-            !kind.is_file() || is_archive,
+            !kind.is_file() || is_archive || is_image,
             "it has the file {}",
             path.display()
         );

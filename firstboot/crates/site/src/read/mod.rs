@@ -79,6 +79,7 @@ pub(super) fn site(root: &TableReader, secrets_file: Option<&SecretsFile>) -> Si
         storage: root.sections("storage").iter().map(storage::read).collect(),
         proxmox,
         api_user: root.read_sections("api_user", api_user::read),
+        template: root.read_sections("template", crate::template::read),
         notify: root.read_section("notify", |it| notify::notify(it, secrets_file)),
         status_page: root.read_section("status_page", |it| status_page::read(it, enrol_port)),
         nas: root.read_sections("nas", |it| servers::nas(it, &rack)),

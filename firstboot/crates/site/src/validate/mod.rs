@@ -13,6 +13,7 @@ mod range;
 mod relay;
 mod servers;
 mod storage;
+mod templates;
 mod warnings;
 mod zfs;
 
@@ -53,6 +54,7 @@ pub(super) fn cross_check(site: &Site, findings: &Findings) {
     validator.check_storages();
     validator.check_ceph();
     validator.check_api_users();
+    validator.check_templates();
     validator.add_warnings();
 
     for lan::DeferredFinding { key, found, wanted } in deferred {

@@ -34,7 +34,7 @@ impl ServerEvidence<'_> {
         }
     }
 
-    /// Without the server's role, guests, disks and load.
+    /// Without the server's role, guests, disks, load and updates.
     fn to_node(&self, name: &str) -> Node {
         let setup = self.progress.and_then(|progress| progress.setup.clone());
         let state = self.state(setup.as_ref());
@@ -50,6 +50,7 @@ impl ServerEvidence<'_> {
             guest_count: 0,
             disks: Vec::new(),
             load: None,
+            updates: None,
         }
     }
 }
@@ -83,6 +84,7 @@ pub(super) fn list(inputs: &Inputs, election: &Election, guests: &[Guest]) -> Ve
             guest_count: guest_counts.get(name).copied().unwrap_or(0),
             disks: disks.map_or_default(|disks| disks.0.clone()),
             load: reading.and_then(|reading| reading.load),
+            updates: reading.and_then(|reading| reading.updates.clone()),
             ..server.to_node(name)
         });
     }

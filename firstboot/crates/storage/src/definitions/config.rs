@@ -17,7 +17,7 @@ use crate::backup::schedule::BackupStorages;
 const LOCAL_STORAGE: &str = "local";
 
 /// The storage for guests on `MooseFS`.
-pub(crate) const GUEST_STORAGE: &str = "a_mfs";
+pub const GUEST_STORAGE: &str = "a_mfs";
 pub(crate) const GUEST_STORAGE_DIR: &str = "/mnt/mfs/a";
 
 /// The content types that every release has given to [`GUEST_STORAGE`].

@@ -39,6 +39,7 @@ impl ThisNode {
             is_master: MasterRole::of(root, journal.role).is_master(),
             running_guests: guests.into_iter().flatten().collect(),
             load: self.load.read(root),
+            updates: crate::updates::read(root),
         };
         Reading::now(reading).publish(root)?;
 

@@ -64,9 +64,13 @@ const HARMLESS: &[&str] = &[
     "site-file",
     "sshd",
     "hook",
+    "template",
     "release",
     "pve-versions",
     "update",
+    "pending-updates",
+    "security-updates",
+    "update-lists",
     "maintenance",
 ];
 
