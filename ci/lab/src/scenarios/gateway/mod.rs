@@ -4,7 +4,7 @@
 
 mod admin_page;
 pub(crate) mod crash;
-mod fixtures;
+pub(super) mod fixtures;
 pub(crate) mod on_iso;
 
 use std::net::TcpListener;

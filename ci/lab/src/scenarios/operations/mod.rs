@@ -41,6 +41,7 @@ mod repair;
 mod restores;
 mod state_files;
 mod storage_key;
+mod templates;
 mod update;
 mod upgrade;
 mod vip_certificate;
@@ -133,6 +134,12 @@ pub(crate) const ALL: &[Scenario] = &[
         description: "`lab exercise` refuses a cluster with a guest, and then passes each step that the stand-ins can do",
         image: ImageVariant::Pve9,
         run: |lab| run_on_cluster(lab, "exercise", 3, exercise::run),
+    },
+    Scenario {
+        name: "templates",
+        description: "a cloud image becomes one template although the Master dies in the import; bad entries and old security updates are findings",
+        image: ImageVariant::Pve9,
+        run: |lab| run_on_cluster(lab, "templates", 3, templates::run),
     },
     Scenario {
         name: "many-moves",
