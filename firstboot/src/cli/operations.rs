@@ -10,7 +10,8 @@ use cias_host::system::Sysroot;
 use cias_operations::departures::{leave, remove};
 use cias_operations::maintenance::{self, site_maintenance};
 use cias_operations::recovery::{rebuild, revert};
-use cias_operations::settings::{apply, chunkserver_auth, rotate};
+use cias_operations::settings::{chunkserver_auth, rotate};
+use cias_operations::site_apply::{self, ApplyOptions};
 use cias_operations::storage::repair;
 use cias_operations::upgrades::upgrade::{self, UpgradeOptions};
 use cias_operations::upgrades::{finish, update};
@@ -19,6 +20,7 @@ use cias_operations::{
     Confirmation, LocalNode, OperationReport, run_cluster_operation, run_operation, serve_request,
 };
 use cias_setup::rejoin;
+use cias_site::changes::ApplyReport;
 use cias_site::values;
 use cias_storage::moosefs::write_probe;
 use clap::{Args, Subcommand, ValueEnum};
@@ -290,14 +292,64 @@ pub enum SiteCommand {
     /// Give all nodes this site file
     ///
     /// Shows what each node would do, then goes node by node, the Master last. A node that is
-    /// off takes the file when it returns. Needs root.
+    /// off takes the file when it returns. Nodes whose network changes then reboot one by one,
+    /// with their guests moved away. `cias-builder apply` runs this from your workstation.
+    /// Needs root.
     #[command(after_long_help = after_help(&["cias site apply site.toml --dry-run"]))]
-    Apply {
-        /// The new file
-        file: PathBuf,
-        #[command(flatten)]
-        confirm: ConfirmArgs,
-    },
+    Apply(ApplyArgs),
+    /// Show `cias-builder apply` that this is a node which understands it
+    #[command(hide = true)]
+    Hello(OutputArgs),
+    /// Wait for the end of a `cias site apply` that was begun on this node
+    #[command(hide = true)]
+    Wait(OutputArgs),
+}
+
+#[derive(Debug, Args)]
+pub struct ApplyArgs {
+    /// The new file; `-` is standard input, with the secrets and the hooks' files in it
+    file: PathBuf,
+    /// Put the reboots off until the next run, or until you reboot the nodes
+    #[arg(long)]
+    no_reboot: bool,
+    /// Also remove root's last way in
+    #[arg(long)]
+    force: bool,
+    /// The fingerprint of the SSH key that `cias-builder apply` uses
+    #[arg(long, hide = true)]
+    login_key: Option<String>,
+    #[command(flatten)]
+    confirm: ConfirmArgs,
+}
+
+impl SiteCommand {
+    fn run(self, root: &Sysroot) -> Result<()> {
+        let (output, result) = match self {
+            Self::Hello(output) => (output, ApplyReport::default()),
+            Self::Wait(output) => (
+                output,
+                run_operation(root, "cias site wait", site_apply::wait)?,
+            ),
+            Self::Apply(args) => {
+                let options = ApplyOptions {
+                    puts_off_reboots: args.no_reboot,
+                    is_forced: args.force,
+                    login_key: args.login_key.as_deref(),
+                };
+                let confirmation = args.confirm.confirmation();
+                let result =
+                    run_cluster_operation(root, "cias site apply", confirmation, |node| {
+                        site_apply::run(node, &args.file, &options, confirmation)
+                    })?;
+                (args.confirm.output, result)
+            }
+        };
+        let report = OperationReport {
+            steps: result.steps.clone(),
+            follow_ups: result.left.clone(),
+        };
+        print_report_or_json(output, &report, &result)
+    }
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -470,11 +522,7 @@ pub(super) fn dispatch(root: &Sysroot, operation: OperationCommand) -> Result<()
             let later = Duration::from_mins(later.into());
             watch::run(local_node, watcher, later, dry_run)
         }),
-        OperationCommand::Site(SiteCommand::Apply { file, confirm }) => {
-            confirm.run(root, "site apply", |local_node, confirmation| {
-                apply::run(local_node, &file, confirmation)
-            })
-        }
+        OperationCommand::Site(command) => command.run(root),
         OperationCommand::Rotate { out, confirm } => {
             confirm.run(root, "rotate", |local_node, confirmation| {
                 let out = std::path::absolute(&out)?;

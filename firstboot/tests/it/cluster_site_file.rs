@@ -7,6 +7,7 @@
 use std::fs;
 
 use cias_cluster::ledger_store;
+use cias_cluster::site_file::pending_network;
 use cias_election::founder::MachineId;
 use cias_election::founder::ledger::{LedgerEntry, LedgerState};
 use cias_site::former_defaults::KEEPING_LINE;
@@ -172,6 +173,55 @@ fn a_member_takes_the_file_only_if_it_has_missed_site_apply() {
 
     assert_eq!(run(&node).0.power.minutes, 0);
     assert!(!node.path(MISSED_MARKER).exists());
+}
+
+#[test]
+fn a_new_name_server_counts_at_once_and_new_interfaces_at_the_next_boot() {
+    const INTERFACES: &str = "etc/network/interfaces";
+    const BRIDGE_FLAGS: &str = "sys/class/net/vmbr0/flags";
+    let node = member(
+        "",
+        "[network]\ndns = ['10.0.0.53']\nmtu = 9000\nports.only = ['eth1']\n",
+    );
+    let edited = node.read(INTERFACES) + "\nauto vmbr7\niface vmbr7 inet manual\n";
+    node.put(INTERFACES, &edited);
+    node.put(BRIDGE_FLAGS, "0x1003");
+    node.put(MISSED_MARKER, "");
+
+    for _ in 0..2 {
+        run(&node);
+    }
+    assert_eq!(
+        node.read("etc/resolv.conf"),
+        "search example.com\nnameserver 10.0.0.53\n"
+    );
+    assert_eq!(node.read(INTERFACES), edited);
+    let reason = pending_network::reboot_reason(&node.root())
+        .unwrap()
+        .unwrap();
+    assert!(reason.contains("network.mtu, network.ports"), "{reason}");
+
+    fs::remove_file(node.path(BRIDGE_FLAGS)).unwrap();
+    node.assert_exit(0, &["run", "--stage", "identity"]);
+    let booted = node.read(INTERFACES);
+    for part in ["slaves eth1\n", "bond0 mtu 9000", "iface vmbr7"] {
+        assert!(booted.contains(part), "no {part} in {booted}");
+    }
+    assert!(!booted.contains("eth0") && !pending_network::is_pending(&node.root()));
+    assert_eq!(node.read("etc/network/interfaces.last"), edited);
+}
+
+#[test]
+fn a_change_that_is_taken_back_before_the_reboot_needs_none() {
+    let node = member("", "[network]\nmtu = 9000\n");
+    let original = node.read("etc/cias/site.toml");
+    node.put("sys/class/net/vmbr0/flags", "0x1003");
+    for is_pending in [true, false] {
+        node.put(MISSED_MARKER, "");
+        run(&node);
+        assert_eq!(pending_network::is_pending(&node.root()), is_pending);
+        node.put("master/etc/cias/site.toml", &original);
+    }
 }
 
 /// What the Master has published as the version of its program.

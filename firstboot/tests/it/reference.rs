@@ -44,7 +44,7 @@ Some further keys apply [only to Proxmox VE 3.2](../pve-3.2.md#keys).
 
 ## Values and changes
 
-The tables use these words for a key's values, and for when a change by [`cias site apply`](../how-to/change-settings.md) takes effect.
+The tables use these words for a key's values, and for when a change by [`cias-builder apply`](../how-to/change-settings.md) takes effect.
 Once the gateway appliance is set up, change its addresses in [`router.toml`](../gateway/reference.md).
 ";
 

@@ -58,6 +58,7 @@ pub fn run(host: &Host, mut args: Args) -> Result<u8> {
         "role add" => ("pveum role add <roleid> [OPTIONS]", "privs"),
         "role modify" => ("pveum role modify <roleid> [OPTIONS]", "privs"),
         "user add" => ("pveum user add <userid> [OPTIONS]", "comment"),
+        "user modify" => ("pveum user modify <userid> [OPTIONS]", "email"),
         "user token add" => (
             "pveum user token add <userid> <tokenid> [OPTIONS] [FORMAT_OPTIONS]",
             "comment privsep?",
@@ -74,6 +75,7 @@ pub fn run(host: &Host, mut args: Args) -> Result<u8> {
         Some(("acl", action)) => set_acl(config, action, &options).context("ACL update failed"),
         Some(("role", action)) => set_role(config, action, &options),
         Some((_, "add")) => add_user(config, &options),
+        Some((_, "modify")) => set_mail(config, &options),
         _ => set_token(host, config, &command, &options),
     })?;
     Ok(0)
@@ -132,6 +134,19 @@ fn add_user(config: &mut ConfigLines, options: &Options) -> Result<()> {
         &start,
         Some(&format!("1:0::::{}::", options.text("comment"))),
     );
+    Ok(())
+}
+
+fn set_mail(config: &mut ConfigLines, options: &Options) -> Result<()> {
+    let user = options.text("userid");
+    let start = format!("user:{user}:");
+    let line = config.0.iter_mut().find(|line| line.starts_with(&start));
+    let line = line.with_context(|| format!("update user failed: no such user ('{user}')"))?;
+
+    let mut fields: Vec<&str> = line.split(':').collect();
+    fields.resize(fields.len().max(10), "");
+    fields[6] = options.text("email");
+    *line = fields.join(":");
     Ok(())
 }
 

@@ -17,7 +17,7 @@ use super::text;
 
 /// The exit codes, for `--help`.
 pub const EXIT_CODES_HELP: &str = "Exit codes: 0 done, 1 failed, 2 usage, 3 bad input, 4 missing tool,\n\
-                              5 refused for safety, 6 try later, 130 interrupted.\n\
+                              5 refused for safety, 6 try later, 7 differs, 130 interrupted.\n\
                               With --json an error is {\"error\": {\"class\", \"code\", \"message\"}}.";
 
 /// Whether a JSON document, such as a report with findings, has already been printed.
@@ -39,6 +39,8 @@ pub enum ErrorClass {
     Refused = 5,
     /// Nothing is wrong, but it is too early: no quorum, no Master.
     TryLater = 6,
+    /// A dry run has found something to change.
+    Differs = 7,
     /// The user pressed Ctrl-C.
     Interrupted = 130,
 }
@@ -61,6 +63,7 @@ impl ErrorClass {
             Self::MissingTool => "missing-tool",
             Self::Refused => "refused",
             Self::TryLater => "try-later",
+            Self::Differs => "differs",
             Self::Interrupted => "interrupted",
         }
     }

@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 
 use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
+use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD};
+use sha2::{Digest, Sha256};
 
 use super::files;
 use super::system::Sysroot;
@@ -50,6 +51,12 @@ impl<'t> PublicKeyLine<'t> {
             rest = after;
         }
         None
+    }
+
+    /// As `ssh-keygen -l` prints it.
+    pub fn fingerprint(&self) -> Option<String> {
+        let digest = Sha256::digest(STANDARD.decode(self.material).ok()?);
+        Some(format!("SHA256:{}", STANDARD_NO_PAD.encode(digest)))
     }
 
     /// The length-prefixed fields of the key, starting with its type; `None` if one is truncated.

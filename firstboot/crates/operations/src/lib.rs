@@ -13,9 +13,11 @@ pub mod watch; // What the agent does by itself about power cuts, dead nodes and
 
 pub mod recovery; // `cias rebuild`, `recover` and `revert`.
 
+pub mod site_apply; // `cias site apply`.
+
 pub mod upgrades; // `cias update` and `upgrade`.
 
-pub mod settings; // `cias site apply`, `rotate` and `chunkserver-auth`.
+pub mod settings; // A new site file, `cias rotate` and `chunkserver-auth`.
 
 pub mod departures; // `cias leave` and `remove`.
 

@@ -7,7 +7,7 @@ use anyhow::{Result, ensure};
 use cias_host::runner::Command;
 use cias_host::system::Sysroot;
 
-use crate::pmxcfs;
+use crate::{Platform, pmxcfs};
 
 const USER_CFG: &str = "/etc/pve/user.cfg";
 const TOKEN_CFG: &str = "/etc/pve/priv/token.cfg";
@@ -113,6 +113,20 @@ pub fn set_privileges(role: &str, privileges: &BTreeSet<String>) -> Command {
 /// The user has no password, so only its tokens can log in.
 pub fn add_user(user: &str) -> Command {
     pveum(&["user", "add", user, "--comment", OUR_COMMENT])
+}
+
+/// Gives root, and so Proxmox's own notifications, the mail address `new`. `None` unless root has the
+/// address `old` on Proxmox VE 9.
+pub fn replace_root_mail(root: &Sysroot, old: &str, new: &str) -> Result<Option<Command>> {
+    if old == new || Platform::of(root) != Platform::Pve9 {
+        return Ok(None);
+    }
+    let users = pmxcfs::read_or_empty(root, USER_CFG)?;
+    let fields = users
+        .lines()
+        .find_map(|it| it.strip_prefix("user:root@pam:"));
+    let has_old = fields.and_then(|it| it.split(':').nth(4)) == Some(old);
+    Ok(has_old.then(|| pveum(&["user", "modify", "root@pam", "--email", new])))
 }
 
 pub fn grant_role(user: &str, role: &str) -> Command {

@@ -151,6 +151,11 @@ pub mod cias {
         super::node_file(node, "cias-missed-site-file")
     }
 
+    /// Exists while the network of `node` awaits a reboot to follow the site file.
+    pub fn pending_network(node: &str) -> String {
+        super::node_file(node, "cias-pending-network")
+    }
+
     /// The host on which CIAS has set up a QDevice.
     pub const QDEVICE_RECORD: &str = "/etc/pve/priv/cias/qdevice";
 

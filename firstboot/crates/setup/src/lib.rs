@@ -15,6 +15,7 @@ pub mod plan;
 pub mod provision;
 pub mod rejoin;
 pub mod run;
+pub mod site_change;
 pub mod site_file;
 pub mod start_over;
 pub mod tasks;

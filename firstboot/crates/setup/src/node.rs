@@ -4,7 +4,7 @@ use anyhow::Result;
 use cias_cluster::bond::nic_record::NicRecord;
 use cias_election::founder::rank::FounderProgress;
 use cias_host::files;
-use cias_host::system::System;
+use cias_host::system::{Sysroot, System};
 use cias_machine::eligibility::valid_own_priority;
 use cias_machine::facts::{ServerFacts, minimum, nic_rules};
 use cias_platform::{init, network};
@@ -78,12 +78,7 @@ pub(crate) fn plan_identity(site: &Site, system: &System) -> Result<IdentityPlan
     };
     let settled = identity::decide_role(site, &facts, bootstrap, shortfalls)?;
 
-    let record = NicRecord::read(&system.root)?;
-    if record.is_none() && identity::hardware::has_run(&state) {
-        let bonded = bond::configured_nics(&system.root)?;
-        nic_rules::keep_usb_adapters_out(&mut facts.nics, &site.network.ports, &bonded);
-    }
-    let probed = record.unwrap_or_default().apply_to(site, &facts);
+    let probed = with_probing_results(&system.root, site, &mut facts)?;
     let mut plan = IdentityPlan::new(site, &probed, settled, &existing, network::of(&system.root))?;
 
     // The results of probing change later, so `cias status` adds them to this summary itself.
@@ -91,6 +86,22 @@ pub(crate) fn plan_identity(site: &Site, system: &System) -> Result<IdentityPlan
     summary.extend(facts.unmatched_selectors(&site.network.ports));
     plan.nic_summary = summary.join("; ");
     Ok(plan)
+}
+
+/// Returns the `facts` without the NICs that probing has left out. On a node that has never probed,
+/// the USB adapters that are outside the bond stay unused in both.
+pub(crate) fn with_probing_results(
+    root: &Sysroot,
+    site: &Site,
+    facts: &mut ServerFacts,
+) -> Result<ServerFacts> {
+    let record = NicRecord::read(root)?;
+    let state = journal::read(root)?.unwrap_or_default();
+    if record.is_none() && identity::hardware::has_run(&state) {
+        let bonded = bond::configured_nics(root)?;
+        nic_rules::keep_usb_adapters_out(&mut facts.nics, &site.network.ports, &bonded);
+    }
+    Ok(record.unwrap_or_default().apply_to(site, facts))
 }
 
 #[cfg(test)]

@@ -219,6 +219,10 @@ fn run_identity_stage(
                 identity.fqdn,
                 identity.address
             );
+            // The node boots with its old network rather than with none.
+            if let Err(error) = identity::network_change::apply_at_boot(&system.root) {
+                log::warn!("the network does not follow the site file: {error:#}");
+            }
             return keep_identity(system, site, journal, ids);
         }
     }

@@ -18,6 +18,7 @@ use cias_storage::disks::DataDisks;
 use cias_storage::disks::barriers::WriteBarriersStep;
 
 use crate::migrations;
+use crate::site_change::NodeChanges;
 
 const STEP_NAME: &str = "take the cluster's site file";
 
@@ -125,7 +126,7 @@ impl Step for TakeSiteFile {
 
         // At boot, Proxmox VE rewrites the cluster's keys as soon as it has quorum. A node that was
         // off may do that from its old copy, and so undo what was added or revoked meanwhile.
-        site_file::update_logins(root, &update.text)?;
+        NodeChanges::brought_by(system, &site_file::parse(root, &update.text)?)?.apply(system)?;
 
         // The copy of the old file must not hold the join key.
         enrol::remove_join_key(system)?;

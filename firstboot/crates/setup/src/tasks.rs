@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use cias_cluster::site_file::pending_network;
 use cias_platform::pmxcfs;
 use cias_site::Site;
 use cias_state::periodic::Task;
@@ -25,6 +26,10 @@ pub fn of_node() -> Vec<Task> {
         Task::new("node-guests", CHECK_INTERVAL, |node| {
             network::find_node_guests(node.root)
         }),
+        Task::new("pending-network", CHECK_INTERVAL, |node| {
+            pending_network::publish(node.root, &node.identity()?.name)
+        })
+        .needs(pmxcfs::claims_writable),
         Task::with(
             "guest-ports",
             ADMISSION_INTERVAL,

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context, Result};
+use serde::{Deserialize, Serialize};
 
 use crate::Site;
 use crate::schema::{Effect, SITE_KEYS, SiteKey};
@@ -20,6 +21,22 @@ pub struct KeyChange {
     /// `None` if a serialised site leaves the key out.
     pub old: Option<String>,
     pub new: Option<String>,
+}
+
+/// What `cias site apply` has done, or would do. `cias-builder apply` of any release reads this.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct ApplyReport {
+    pub changed: bool,
+    /// The work includes rebooting nodes.
+    pub reboots: bool,
+    /// The nodes whose reboot is left to the administrator.
+    pub awaiting_reboot: Vec<String>,
+    /// The node that reports is rebooting, and finishes the work afterwards.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub goes_on: bool,
+    pub steps: Vec<String>,
+    /// What the administrator has to see to.
+    pub left: Vec<String>,
 }
 
 /// The changes from `old` to `new`. A change without a declared effect is an error.

@@ -1,5 +1,5 @@
 //! The record of an unfinished `cias update`, or of the turns in which `cias upgrade` replaces the
-//! mounts. It is on pmxcfs, so that any node can resume it.
+//! mounts or `cias site apply` reboots. It is on pmxcfs, so that any node can resume it.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -36,6 +36,9 @@ pub struct UpdateRecord {
     /// The turns are those of an upgrade of `MooseFS`: a node gets a new mount, and no packages.
     #[serde(default)]
     pub replaces_mounts: bool,
+    /// The turns are those of `cias site apply`: a node reboots, and gets no packages.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub only_reboots: bool,
     pub failure: Option<String>,
     /// Unix time.
     pub saved_at: u64,
@@ -84,6 +87,8 @@ impl UpdateRecord {
     pub fn command(&self) -> &'static str {
         if self.replaces_mounts {
             "cias upgrade cias-moosefs_*.deb"
+        } else if self.only_reboots {
+            "cias site apply /etc/cias/site.toml"
         } else {
             "cias update"
         }

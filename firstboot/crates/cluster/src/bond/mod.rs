@@ -10,6 +10,8 @@ use cias_host::files;
 use cias_host::interfaces::BOND;
 use cias_host::system::Sysroot;
 
+use crate::site_file::pending_network;
+
 /// What sysfs shows about an interface.
 pub fn attribute(root: &Sysroot, interface: &str, name: &str) -> Option<String> {
     root.read_trimmed(&format!("/sys/class/net/{interface}/{name}"))
@@ -52,14 +54,14 @@ pub fn write_bonding(root: &Sysroot, name: &str, value: &str) -> Result<()> {
     )
 }
 
-/// `None` if the bond has the `wanted` MTU, or does not exist yet.
+/// `None` if the bond has the `wanted` MTU, does not exist yet, or changes at the next boot.
 pub fn describe_mtu_mismatch(root: &Sysroot, wanted: u16) -> Option<String> {
     let found = attribute(root, BOND, "mtu")?;
-    if found == wanted.to_string() {
+    if found == wanted.to_string() || pending_network::is_pending(root) {
         return None;
     }
     Some(format!(
-        "network.mtu: found {found} on {BOND}, wanted {wanted}: a changed MTU needs `cias run --stage identity --again` \
-         and a reboot; if that was done, a NIC does not support it"
+        "network.mtu: found {found} on {BOND}, wanted {wanted}: a NIC does not support it, or /etc/network/interfaces \
+         lacks it, which `cias run --stage identity --again` writes anew for the next boot"
     ))
 }

@@ -11,7 +11,8 @@ use cias_site::schema::{Effect, SiteKey};
 use cias_site::{HardwareId, MachineEntry, Site, installed};
 use cias_state::journal::{self, NodeRole};
 
-/// A line for each changed key that takes effect only later, and for each caveat.
+/// A line for each changed key that takes effect only later, and for each caveat. Whether a node
+/// must reboot depends on its interfaces, and not on the key alone.
 pub fn delayed_effects(changed_keys: &BTreeSet<String>) -> Vec<String> {
     let mut lines = Vec::new();
     for name in changed_keys {
@@ -20,11 +21,14 @@ pub fn delayed_effects(changed_keys: &BTreeSet<String>) -> Vec<String> {
             continue;
         };
         let delay = match key.effect {
-            Effect::AfterReboot
-            | Effect::AtInstallation
-            | Effect::AtJoin
-            | Effect::Elsewhere(_) => Some(key.effect.describe()),
-            Effect::AtOnce | Effect::AtNextUse | Effect::ByRotation | Effect::Never => None,
+            Effect::AtInstallation | Effect::AtJoin | Effect::Elsewhere(_) => {
+                Some(key.effect.describe())
+            }
+            Effect::AtOnce
+            | Effect::AfterReboot
+            | Effect::AtNextUse
+            | Effect::ByRotation
+            | Effect::Never => None,
         };
         for when in delay.into_iter().chain(key.caveat) {
             lines.push(format!("{name} takes effect {when}"));
@@ -201,9 +205,6 @@ mod tests {
         let new = site("vlan = 20\nmtu = 9000\nguest_vlans = [30]\nntp = ['192.0.2.1']");
         let keys = changed_keys(&site("vlan = 20"), &new).unwrap();
         assert_eq!(keys, ["network.guest_vlans", "network.mtu", "network.ntp"]);
-        let effects = delayed_effects(&keys.into_iter().collect());
-        let reboots = effects.iter().filter(|line| line.contains("reboot"));
-        assert_eq!(reboots.count(), 2, "{effects:?}");
     }
 
     #[test]
@@ -222,8 +223,7 @@ mod tests {
             [
                 "gateway.forwarders takes effect only in the first router.toml: change wan.forwarders there",
                 "install.sizes takes effect only for servers that are installed with it",
-                "network.mtu takes effect after `cias run --stage identity --again` and a reboot of each node",
-                "network.mtu takes effect safely only if every switch passes such frames: otherwise MooseFS hangs",
+                "network.mtu takes effect safely only if every switch passes such frames, and in a running guest only when it restarts",
                 "site.rack takes effect only for servers that join later",
             ]
         );

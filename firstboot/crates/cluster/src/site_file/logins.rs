@@ -5,7 +5,9 @@
 
 use anyhow::{Context, Result};
 use cias_host::files;
+use cias_host::outcome::refused;
 use cias_host::shadow::{self, SHADOW_FILE};
+use cias_host::ssh_keys::PublicKeyLine;
 use cias_host::system::Sysroot;
 use cias_platform::cluster::durability;
 use cias_site::{Site, installed};
@@ -45,6 +47,34 @@ impl LoginChanges {
                 .retain(|key| !root_keys::is_one_of(key, &kept));
         }
         Ok(changes)
+    }
+
+    /// Refuses to revoke the key with the fingerprint `login_key`, or the last key of an
+    /// administrator while root's password is locked.
+    pub fn require_way_in(&self, root: &Sysroot, login_key: Option<&str>) -> Result<()> {
+        for key in &self.revoked_keys {
+            let fingerprint = PublicKeyLine::parse(key).and_then(|it| it.fingerprint());
+            if login_key.is_some() && fingerprint.as_deref() == login_key {
+                return Err(refused(format!(
+                    "site.ssh_keys no longer has {}, with which this command has logged in: add the \
+                     new key first and log in with that, or give --force",
+                    describe_key(key)
+                )));
+            }
+        }
+
+        if self.revoked_keys.is_empty() || !self.added_keys.is_empty() {
+            return Ok(());
+        }
+        let has_password = shadow::root_hash(&root.read_text(SHADOW_FILE)?)
+            .is_some_and(|hash| hash.starts_with('$'));
+        if !has_password && root_keys::keys_outside_site(root, &self.revoked_keys)?.is_empty() {
+            return Err(refused(
+                "site.ssh_keys loses root's last key, and root's password is locked: add another \
+                 key, unlock the password with `passwd -u root`, or give --force",
+            ));
+        }
+        Ok(())
     }
 
     /// A sentence for each change.

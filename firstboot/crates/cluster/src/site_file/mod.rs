@@ -7,6 +7,7 @@ pub mod changes;
 pub mod fetch;
 pub mod logins;
 pub mod merge;
+pub mod pending_network;
 
 use std::time::Duration;
 
@@ -18,7 +19,6 @@ use cias_platform::cluster::members::Members;
 use cias_platform::pmxcfs;
 use cias_site::{Site, former_defaults, installed};
 
-use self::logins::LoginChanges;
 use crate::last_cluster::{self, MEMBER_OF_FILE};
 
 /// Each node's file before the last change.
@@ -93,11 +93,6 @@ pub fn parse(root: &Sysroot, text: &str) -> Result<Site> {
     let loaded = cias_site::load_on_node(&path);
     files::remove(&path)?;
     Ok(loaded?.site)
-}
-
-/// Gives root the keys and the password of `text`. This comes before [`replace`].
-pub fn update_logins(root: &Sysroot, text: &str) -> Result<()> {
-    LoginChanges::brought_by(root, &parse(root, text)?)?.apply(root)
 }
 
 /// Makes `text` this node's site file, and keeps the old one. Returns whether they differ.

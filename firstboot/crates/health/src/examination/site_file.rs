@@ -18,6 +18,9 @@ const PER_SERVER_KEYS: [&str; 5] = [
     "role.founder_serial",
 ];
 
+/// ONLY-FOR-0.5.0: that release has no checksum of this key, which only its installer reads.
+const UNCOMPARED_KEY: &str = "site.timezone";
+
 /// A keyed checksum of each value that all nodes should share. Default values are left out, so
 /// that a release with more keys gives the same result.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -34,7 +37,8 @@ impl SiteChecksums {
                 change.effect,
                 Effect::AtInstallation | Effect::ByRotation | Effect::Never
             );
-            if can_be_applied && !PER_SERVER_KEYS.contains(&change.name.as_str()) {
+            let name = change.name.as_str();
+            if can_be_applied && !PER_SERVER_KEYS.contains(&name) && name != UNCOMPARED_KEY {
                 let value = change.new.unwrap_or_default();
                 let key = site.secrets.data_disk_key();
                 let hash = region::keyed_hash(key, "cias site value", value.as_bytes())?;

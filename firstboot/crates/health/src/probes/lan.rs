@@ -5,15 +5,15 @@ use std::collections::BTreeSet;
 
 use anyhow::Result;
 use cias_cluster::bond;
-use cias_cluster::networks::{PING_HEADER_BYTES, own_addresses};
+use cias_cluster::networks::{answering_nodes, own_addresses};
+use cias_cluster::site_file::pending_network;
 use cias_host::interfaces;
-use cias_host::runner::Command;
 use cias_host::system::System;
 use cias_master::keepalived::hidden_vip;
 use cias_platform::network::migration::{self, DATACENTER_CFG};
 use cias_status_page::problem::{FindingKind, Problem};
 
-use super::ProbedNode;
+use super::{ProbedNode, networks};
 
 /// Every switch passes packets of this size.
 const ETHERNET_MTU: u16 = 1500;
@@ -22,10 +22,23 @@ fn network_problem(id: impl Into<String>, message: String) -> Problem {
     Problem::of_kind(FindingKind::Network, id, message)
 }
 
+/// Finds a change of the site file that awaits this node's reboot. Until then, the other checks of
+/// the site's networks have nothing to compare.
+pub(super) fn check_pending_change(system: &System, _: &ProbedNode) -> Result<Option<Problem>> {
+    Ok(pending_network::reboot_reason(&system.root)?.map(|reason| {
+        let message = format!("{reason}, which takes a reboot: the remedy reboots the nodes one by one, or says how to");
+        Problem::of_kind(FindingKind::SiteFile, "settings", message)
+            .with_command("cias site apply /etc/cias/site.toml")
+    }))
+}
+
 /// Finds the VLANs of `network.guest_vlans` that have no bridge on this node, and a missing
 /// VLAN-aware bridge.
 pub(super) fn check_guest_vlans(system: &System, node: &ProbedNode) -> Vec<Problem> {
     let mut findings = Vec::new();
+    if pending_network::is_pending(&system.root) {
+        return findings;
+    }
     for &vlan in &node.site.network.guest_vlans {
         let bridge = interfaces::guest_bridge(vlan);
         let uplink = interfaces::vlan_interface(vlan);
@@ -62,29 +75,29 @@ pub(super) fn check_mtu(system: &System, node: &ProbedNode) -> Result<Option<Pro
     if let Some(mismatch) = bond::describe_mtu_mismatch(&system.root, wanted) {
         return Ok(Some(network_problem("mtu", mismatch)));
     }
-    if node.is_master || wanted == ETHERNET_MTU {
+    if wanted == ETHERNET_MTU || pending_network::is_pending(&system.root) {
         return Ok(None);
     }
 
-    // A Master that answers no ping at all is another check's finding.
-    if master_answers(system, node, wanted)? || !master_answers(system, node, ETHERNET_MTU)? {
+    let lan = node.site.network.lan;
+    let mut others = networks::comparable_nodes(system, node)?;
+    let addresses: Vec<_> = others.iter().map(|peer| peer.address).collect();
+    let pass_large = answering_nodes(system.runner, lan, &addresses, wanted)?;
+    others.retain(|peer| !pass_large.contains(&peer.address));
+
+    // A node that answers no ping at all is another check's finding.
+    let addresses: Vec<_> = others.iter().map(|peer| peer.address).collect();
+    let pass_small = answering_nodes(system.runner, lan, &addresses, ETHERNET_MTU)?;
+    others.retain(|peer| pass_small.contains(&peer.address));
+    let Some(peer) = others.first() else {
         return Ok(None);
-    }
+    };
     let message = format!(
-        "the Master answers its packets of {ETHERNET_MTU} bytes, but not those of {wanted}: either the Master does not have network.mtu yet, \
-         or a switch drops jumbo frames, which makes MooseFS and migrations hang"
+        "{} answers its packets of {ETHERNET_MTU} bytes, but not those of {wanted}, which slows or hangs MooseFS and migrations: \
+         enable jumbo frames on the switch, or take network.mtu back",
+        peer.name
     );
     Ok(Some(network_problem("mtu", message)))
-}
-
-/// Whether the VIP answers a ping of `packet_bytes`. Two pings fit into the time of one check.
-fn master_answers(system: &System, node: &ProbedNode, packet_bytes: u16) -> Result<bool> {
-    let seconds = (node.pace.response_timeout() / 2).as_secs();
-    let ping = Command::new("ping")
-        .args(["-n", "-c", "1", "-w", &seconds.to_string()])
-        .args(["-s", &(packet_bytes - PING_HEADER_BYTES).to_string()])
-        .arg(node.site.network.vip.to_string());
-    Ok(system.runner.output(&ping)?.code == 0)
 }
 
 /// Finds a second address in the migration network. Reads `/etc/pve`.
@@ -122,8 +135,11 @@ pub(super) fn check_migration_network(
 
 #[cfg(test)]
 mod tests {
+    use cias_cluster::site_file::pending_network::PENDING_NETWORK;
+    use cias_cluster::testing::networks::{identity, two_nodes};
     use cias_host::testing::Tree;
-    use cias_platform::programs::Fake;
+    use cias_host::testing::cluster::put;
+    use cias_platform::programs::{Fake, Pve9Fake};
     use cias_site::testing::example_with;
 
     use super::super::Pace;
@@ -142,26 +158,46 @@ mod tests {
 
     #[test]
     fn only_a_switch_that_drops_large_packets_and_passes_small_ones_is_a_finding() {
-        let large_ping = "ping -n -c 1 -w 1 -s 8972 10.254.0.254";
-        for (keys, bond_mtu, lost_pings, wanted) in [
-            ("", 1500, large_ping, None),
-            ("mtu = 9000", 9000, "none", None),
-            ("mtu = 9000", 9000, "ping", None),
-            ("mtu = 9000", 9000, large_ping, Some("not those of 9000")),
-            ("mtu = 9000", 1500, "none", Some("found 1500 on bond0")),
+        let large_ping = "ping -n -c 1 -w 2 -s 8972 10.254.0.2";
+        let own_change = PENDING_NETWORK.path();
+        let other_change = "/etc/pve/nodes/b/cias-pending-network";
+        for (keys, bond_mtu, lost_pings, pending, wanted) in [
+            ("", 1500, large_ping, "/none", None),
+            ("mtu = 9000", 9000, "none", "/none", None),
+            ("mtu = 9000", 9000, "ping", "/none", None),
+            (
+                "mtu = 9000",
+                9000,
+                large_ping,
+                "/none",
+                Some("not those of 9000"),
+            ),
+            ("mtu = 9000", 9000, large_ping, other_change, None),
+            (
+                "mtu = 9000",
+                1500,
+                "none",
+                "/none",
+                Some("found 1500 on bond0"),
+            ),
+            ("mtu = 9000", 1500, large_ping, own_change, None),
         ] {
-            let tree = Tree::from_text(&format!("/sys/class/net/bond0/mtu = {bond_mtu}\n"));
-            let fake = Fake::default().fails(lost_pings, 1, "");
-            let findings =
-                Vec::from_iter(check_mtu(&fake.on(tree.root()), &node_with(keys)).unwrap());
-
-            assert_eq!(
-                findings.len(),
-                usize::from(wanted.is_some()),
-                "{findings:?}"
+            let tree = two_nodes(1);
+            put(
+                &tree.root().path("/sys/class/net/bond0/mtu"),
+                bond_mtu.to_string(),
             );
-            if let Some(wanted) = wanted {
-                assert!(findings[0].message.contains(wanted), "{findings:?}");
+            put(&tree.root().path(pending), "");
+            let node = ProbedNode {
+                identity: identity(),
+                ..node_with(keys)
+            };
+            let fake = Pve9Fake::default().fails(lost_pings, 1, "");
+            let found = check_mtu(&fake.on(tree.root()), &node).unwrap();
+
+            assert_eq!(found.is_some(), wanted.is_some(), "{found:?}");
+            if let Some((found, wanted)) = found.zip(wanted) {
+                assert!(found.message.contains(wanted), "{found:?}");
             }
         }
     }

@@ -140,6 +140,7 @@ pub(crate) static PROBES: &[Probe] = &[
     Probe::routine("sshd", 300, || Box::new(sshd::check)),
     Probe::routine("vlan", 60, || Box::new(lan::check_guest_vlans)),
     Probe::routine("mtu", 60, || Box::new(lan::check_mtu)),
+    Probe::routine("settings", 15, || Box::new(lan::check_pending_change)),
     Probe::routine("bundle", 60, || Box::new(recovery::check_bundles)),
     Probe::routine("release", 300, || Box::new(platform::check_release)),
     Probe::routine("service", 60, || Box::new(platform::check_failed_services)),

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use anyhow::Result;
 use cias_cluster::networks::{MISSING_NETWORK_REMEDY, answering_nodes, links, own_addresses};
 use cias_cluster::peers::{self, ClusterPeer};
+use cias_cluster::site_file::pending_network;
 use cias_host::parallel::parallel_map;
 use cias_host::runner::Command;
 use cias_host::system::System;
@@ -29,12 +30,11 @@ pub(super) fn check(system: &System, node: &ProbedNode) -> Result<Outcome> {
         return Ok(None);
     }
     let me = &node.identity.name;
-    let members = Members::read(&system.root)?.unwrap_or_default();
-    let mut others = peers::all(&system.root)?;
-    others.retain(|peer| peer.name != *me && members.is_online(&peer.name) && !peer.in_maintenance);
+    let others = comparable_nodes(system, node)?;
 
     let mut problems = Vec::new();
-    for network in &node.site.networks {
+    let is_in_force = !pending_network::is_pending(&system.root);
+    for network in node.site.networks.iter().filter(|_| is_in_force) {
         if let Some(fault) = find_fault(system, node, network, &others)? {
             let name = &network.name;
             let message = format!("in the network {name}, {me} {fault}");
@@ -52,6 +52,20 @@ pub(super) fn check(system: &System, node: &ProbedNode) -> Result<Outcome> {
     }
     problems.extend(check_added_links(system, node, &others)?);
     Ok(Some(problems))
+}
+
+/// The other nodes that are in service, and have the networks of the site file.
+pub(super) fn comparable_nodes(system: &System, node: &ProbedNode) -> Result<Vec<ClusterPeer>> {
+    let root = &system.root;
+    let members = Members::read(root)?.unwrap_or_default();
+    let mut others = peers::all(root)?;
+    others.retain(|peer| {
+        let is_in_service = members.is_online(&peer.name) && !peer.in_maintenance;
+        peer.name != node.identity.name
+            && is_in_service
+            && !pending_network::is_pending_on(root, &peer.name)
+    });
+    Ok(others)
 }
 
 /// Checks the links of corosync that an administrator has added outside the site's networks.

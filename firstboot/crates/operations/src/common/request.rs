@@ -331,6 +331,8 @@ pub(crate) struct SiteDifference {
     pub(crate) changed_keys: Vec<String>,
     /// What `cias run` would then do.
     pub(crate) todo: Vec<String>,
+    /// Whether the node then awaits a reboot. ONLY-FOR-0.5.0: `None`, since it does not say this.
+    pub(crate) needs_reboot: Option<bool>,
 }
 
 /// New values for `site.secrets`.

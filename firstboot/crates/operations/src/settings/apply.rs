@@ -1,8 +1,7 @@
-//! `cias site apply`: gives all nodes a new site file, one by one.
+//! Gives all nodes a new site file, one by one.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
-use std::path::Path;
 
 use anyhow::{Context, Result};
 use cias_cluster::enrol::site_copy;
@@ -10,7 +9,6 @@ use cias_cluster::networks;
 use cias_cluster::peers::{self, ClusterPeer};
 use cias_cluster::root_keys::{self, ROOT_AUTHORIZED_KEYS};
 use cias_cluster::site_file::changes::{changed_keys, delayed_effects, require_same_role};
-use cias_cluster::site_file::logins::LoginChanges;
 use cias_cluster::site_file::{self, PREVIOUS_SITE_FILE};
 use cias_guests::gateway;
 use cias_host::interfaces;
@@ -21,6 +19,7 @@ use cias_master::keepalived;
 use cias_platform::Platform;
 use cias_platform::cluster::durability;
 use cias_setup::provision::{self, declared};
+use cias_setup::site_change::NodeChanges;
 use cias_site::changes::VRID_KEY;
 use cias_site::vrid::virtual_router_id;
 use cias_site::{Site, installed};
@@ -43,122 +42,165 @@ const SIMULTANEOUS_KEYS: [&str; 4] = [
     "role.founder_serial",
 ];
 
-/// Applies the site file at `path`.
-pub fn run(
-    local_node: &LocalNode,
-    path: &Path,
-    confirmation: Confirmation,
-) -> Result<OperationReport> {
-    let loaded = cias_site::load_for_apply(path)?;
-    for warning in &loaded.warnings {
-        log::warn!("{warning}");
-    }
-    // ONLY-FOR-0.5.0: such a node may get the file: now, when it joins, or after `cias upgrade --back`.
-    let text = cias_site::former_defaults::for_both_releases(&loaded.text)?;
-    apply_text(local_node, &text, confirmation)
-}
-
-/// Applies a site file that holds its secrets and its hooks' files.
+/// Applies a site file that holds its secrets and its hooks' files, and reboots no node.
 pub(crate) fn apply_text(
     local_node: &LocalNode,
     text: &str,
     confirmation: Confirmation,
 ) -> Result<OperationReport> {
-    let text = site_copy::without_key(text).unwrap_or_else(|| text.to_owned());
-    let _lock = local_node.lock_operations()?;
-    let (members, absent): (Vec<_>, Vec<_>) = local_node
-        .refresh_peers()?
-        .into_iter()
-        .partition(|peer| local_node.is_reachable(&peer.name));
+    let change = SiteChange::plan(local_node, text)?;
+    if !confirm(confirmation, &change.plan, "yes")? {
+        return Ok(change.plan);
+    }
+    change.execute(local_node)
+}
 
-    let mut plan = OperationReport::default();
-    let mut changed_keys = BTreeSet::new();
-    for peer in &members {
-        let name = &peer.name;
-        let difference = local_node.request(peer, request::CompareSiteFile(text.clone()))?;
+/// A site file that all reachable nodes would accept. It has no `Debug`, because it holds secrets.
+pub(crate) struct SiteChange {
+    text: String,
+    site: Site,
+    members: Vec<ClusterPeer>,
+    absent: Vec<ClusterPeer>,
+    changed_keys: BTreeSet<String>,
+    /// Whether any node has another value, or something to do.
+    pub(crate) has_work: bool,
+    /// The nodes that await a reboot once they have the file.
+    pub(crate) rebooting_nodes: Vec<String>,
+    /// The plan as it is shown.
+    pub(crate) plan: OperationReport,
+}
+
+impl SiteChange {
+    pub(crate) fn plan(local_node: &LocalNode, text: &str) -> Result<Self> {
+        let text = site_copy::without_key(text).unwrap_or_else(|| text.to_owned());
+        let _lock = local_node.lock_operations()?;
+        let (members, absent): (Vec<_>, Vec<_>) = local_node
+            .refresh_peers()?
+            .into_iter()
+            .partition(|peer| local_node.is_reachable(&peer.name));
+        let mut this = Self {
+            site: site_file::parse(local_node.root, &text)?,
+            text,
+            members: members.clone(),
+            absent,
+            changed_keys: BTreeSet::new(),
+            has_work: false,
+            rebooting_nodes: Vec::new(),
+            plan: OperationReport::default(),
+        };
+
+        for peer in &members {
+            let difference =
+                local_node.request(peer, request::CompareSiteFile(this.text.clone()))?;
+            this.add_node(&peer.name, difference);
+        }
+        require_all_nodes_for(&this.changed_keys, &this.absent)?;
+        let follow_ups = delayed_effects(&this.changed_keys);
+        this.plan.follow_ups.extend(follow_ups);
+        if this.closes_storage() {
+            require_no_outside_mount(local_node.root, &this.site)?;
+            this.plan.follow_ups.push(
+                "the firewall closes at once, and mounts need a password once every node has mounted again: `cias doctor` names those that are left".to_owned(),
+            );
+        }
+        for ClusterPeer { name, .. } in &this.absent {
+            this.plan.follow_ups.push(format!(
+                "{name} is unreachable, and takes the file when it returns"
+            ));
+        }
+        Ok(this)
+    }
+
+    fn add_node(&mut self, name: &str, difference: SiteDifference) {
         let keys = difference.changed_keys;
+        self.has_work |= !keys.is_empty() || !difference.todo.is_empty();
         if keys.is_empty() {
-            plan.steps.push(format!("{name}: no key changes"));
+            self.plan.steps.push(format!("{name}: no key changes"));
         } else {
-            plan.steps
-                .push(format!("{name}: changes {}", keys.join(", ")));
+            let line = format!("{name}: changes {}", keys.join(", "));
+            self.plan.steps.push(line);
         }
         for step in difference.todo {
-            plan.steps.push(format!("{name}: {step}"));
+            self.plan.steps.push(format!("{name}: {step}"));
         }
-        changed_keys.extend(keys);
-    }
-    require_all_nodes_for(&changed_keys, &absent)?;
-    plan.follow_ups = delayed_effects(&changed_keys);
-    let site = site_file::parse(local_node.root, &text)?;
-    let closes_storage = changed_keys.contains("moosefs.closed") && site.moosefs.is_closed();
-    if closes_storage {
-        require_no_outside_mount(local_node.root, &site)?;
-        plan.follow_ups.push(
-            "the firewall closes at once, and mounts need a password once every node has mounted again: `cias doctor` names those that are left".to_owned(),
-        );
-    }
-    for ClusterPeer { name, .. } in &absent {
-        plan.follow_ups.push(format!(
-            "{name} is unreachable, and takes the file when it returns"
-        ));
-    }
-    if !confirm(confirmation, &plan, "yes")? {
-        return Ok(plan);
+
+        match difference.needs_reboot {
+            Some(true) => self.rebooting_nodes.push(name.to_owned()),
+            None if !keys.is_empty() => self.plan.follow_ups.push(format!(
+                "{name} has an older version of CIAS, which changes neither its interfaces, name servers, time zone nor removed keys"
+            )),
+            _ => {}
+        }
+        self.changed_keys.extend(keys);
     }
 
-    if closes_storage {
-        for peer in members.iter().chain(&absent) {
-            open_mounts::mark(local_node.root, &peer.name)?;
-        }
+    fn closes_storage(&self) -> bool {
+        self.changed_keys.contains("moosefs.closed") && self.site.moosefs.is_closed()
     }
 
-    // With two virtual router IDs on the wire, two nodes would hold the VIP. So a new ID takes
-    // effect only after keepalived has stopped on all nodes but the Master.
-    let changes_vrid = changed_keys.contains(VRID_KEY);
-    local_node.record_begin()?;
-    for peer in &members {
-        log::info!("{} gets the file", peer.name);
-        let update_node = || {
-            local_node.request(peer, request::InstallSiteFile(text.clone()))?;
-            if changes_vrid {
-                local_node.request(peer, request::StopKeepalived)
-            } else {
-                local_node.request(peer, request::Converge)
+    pub(crate) fn execute(self, local_node: &LocalNode) -> Result<OperationReport> {
+        let root = local_node.root;
+        let _lock = local_node.lock_operations()?;
+        if self.closes_storage() {
+            for peer in self.members.iter().chain(&self.absent) {
+                open_mounts::mark(root, &peer.name)?;
             }
-        };
-        update_node().with_context(|| {
-            format!(
-                "stopped at {}: the same command goes on, and {PREVIOUS_SITE_FILE} there is the old file",
-                peer.name
-            )
-        })?;
-    }
-    if changes_vrid {
-        for peer in members.iter().rev() {
-            local_node.request(peer, request::Converge)?;
         }
+        local_node.record_begin()?;
+        self.distribute(local_node)?;
+        mark_missing_nodes(root, &self.members)?;
+
+        let mut follow_ups = self.plan.follow_ups;
+        let conflicts = declared::require_applied(root, &self.site)
+            .context("the nodes have the new site file")?;
+        follow_ups.extend(conflicts);
+        for key in root_keys::missing_keys(root, &[], &self.site.site.ssh_keys)? {
+            follow_ups.push(format!(
+                "{ROOT_AUTHORIZED_KEYS} lacks the key {}, which is not new in site.ssh_keys: add it to that file, or remove it from the site",
+                root_keys::describe_key(key)
+            ));
+        }
+
+        let which = if self.absent.is_empty() {
+            ""
+        } else {
+            " reachable"
+        };
+        let line = format!("all {}{which} nodes have the site file", self.members.len());
+        Ok(OperationReport {
+            steps: vec![line],
+            follow_ups,
+        })
     }
 
-    mark_missing_nodes(local_node.root, &members)?;
-    let conflicts = declared::require_applied(local_node.root, &site)
-        .context("the nodes have the new site file")?;
-    plan.follow_ups.extend(conflicts);
-    for key in root_keys::missing_keys(local_node.root, &[], &site.site.ssh_keys)? {
-        plan.follow_ups.push(format!(
-            "{ROOT_AUTHORIZED_KEYS} lacks the key {}, which is not new in site.ssh_keys: add it to that file, or remove it from the site",
-            root_keys::describe_key(key)
-        ));
+    /// With two virtual router IDs on the wire, two nodes would hold the VIP. So a new ID takes
+    /// effect only after keepalived has stopped on all nodes but the Master.
+    fn distribute(&self, local_node: &LocalNode) -> Result<()> {
+        let changes_vrid = self.changed_keys.contains(VRID_KEY);
+        for peer in &self.members {
+            log::info!("{} gets the file", peer.name);
+            let update_node = || {
+                local_node.request(peer, request::InstallSiteFile(self.text.clone()))?;
+                if changes_vrid {
+                    local_node.request(peer, request::StopKeepalived)
+                } else {
+                    local_node.request(peer, request::Converge)
+                }
+            };
+            update_node().with_context(|| {
+                format!(
+                    "stopped at {}: the same command goes on, and {PREVIOUS_SITE_FILE} there is the old file",
+                    peer.name
+                )
+            })?;
+        }
+        if changes_vrid {
+            for peer in self.members.iter().rev() {
+                local_node.request(peer, request::Converge)?;
+            }
+        }
+        Ok(())
     }
-
-    let which = if absent.is_empty() { "" } else { " reachable" };
-    Ok(OperationReport {
-        steps: vec![format!(
-            "all {}{which} nodes have the site file",
-            members.len()
-        )],
-        follow_ups: plan.follow_ups,
-    })
 }
 
 /// Refuses a change of keys in which the `absent` nodes must never differ from the others.
@@ -250,13 +292,16 @@ pub(crate) fn compare_site_file(local_node: &LocalNode, text: &str) -> Result<Si
 
     let state = journal::read(root)?.unwrap_or_default();
     let steps = provision::steps(&new, &state, MasterRole::of(local_node.root, state.role));
-    let mut todo = LoginChanges::brought_by(root, &new)?.describe();
+    let changes = NodeChanges::brought_by(local_node.system, &new)?;
+    changes.require_known_timezone(root)?;
+    let mut todo = changes.describe();
     for step in steps {
         todo.extend(step.check(local_node.system)?.todo);
     }
     Ok(SiteDifference {
         changed_keys: keys,
         todo,
+        needs_reboot: Some(changes.needs_reboot()),
     })
 }
 
@@ -267,7 +312,8 @@ pub(crate) fn install_site_file(local_node: &LocalNode, text: &str) -> Result<()
         definitions::step::create_records(root, &local_node.site)?;
     }
 
-    site_file::update_logins(root, text)?;
+    let site = site_file::parse(root, text)?;
+    NodeChanges::brought_by(local_node.system, &site)?.apply(local_node.system)?;
     local_node.restart_daemons_after(|| {
         let has_changed = site_file::replace(root, text)?;
         site_file::confirm(root, &local_node.identity.name)?;

@@ -1,7 +1,7 @@
 //! Changing the settings and secrets of a running cluster.
 
 mod api_tokens;
-pub mod apply;
+pub(crate) mod apply;
 pub mod chunkserver_auth;
 pub mod rotate;
 pub(crate) mod ticket_key;

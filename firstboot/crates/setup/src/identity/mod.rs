@@ -7,10 +7,12 @@ pub mod hardware;
 pub(crate) mod interfaces;
 mod lan_address;
 mod merge;
+pub(crate) mod network_change;
 pub(crate) mod nic_names;
 pub(crate) mod plan;
 pub(crate) mod recovery;
 mod role;
+mod stanzas;
 mod steps;
 
 pub use plan::{ExistingFiles, IdentityPlan};

@@ -136,7 +136,7 @@ fn kept_interfaces(
     Some(replace_bond_nics(&text, fresh, &unused, false))
 }
 
-fn render_interfaces(
+pub(super) fn render_interfaces(
     stack: &NetworkStack,
     site: &Site,
     facts: &ServerFacts,

@@ -11,6 +11,7 @@ mod firewall_tests;
 mod guest_filter;
 #[cfg(test)]
 mod guest_filter_tests;
+mod mtu_probing;
 mod resolver;
 mod sshd;
 
@@ -48,7 +49,7 @@ struct NetworkSetting {
     apply: fn(&System, &Site) -> Result<()>,
 }
 
-const SETTINGS: [NetworkSetting; 5] = [
+const SETTINGS: [NetworkSetting; 6] = [
     NetworkSetting {
         action: "close the ports 9419 to 9425 to strangers",
         is_due: firewall::is_due,
@@ -68,6 +69,11 @@ const SETTINGS: [NetworkSetting; 5] = [
         action: "add the upstream resolver to /etc/resolv.conf",
         is_due: resolver::is_due,
         apply: resolver::apply,
+    },
+    NetworkSetting {
+        action: "let TCP fall back to small packets if jumbo frames are lost",
+        is_due: mtu_probing::is_due,
+        apply: mtu_probing::apply,
     },
     NetworkSetting {
         action: "update the Master's routes to the WAN",

@@ -112,7 +112,7 @@ pub(super) fn general(
             .means("the administrator's address, which receives root's mail")
             .required("the administrator's mail address", values::mail_or_local)
             .unwrap_or_default(),
-        timezone: declare(section, "timezone", AtInstallation)
+        timezone: declare(section, "timezone", AtOnce)
             .means("time zone of the nodes")
             .text_or("Europe/Berlin", values::timezone),
         country: declare(section, "country", AtInstallation)

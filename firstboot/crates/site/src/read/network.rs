@@ -40,7 +40,7 @@ pub(super) fn network(section: &TableReader) -> NetworkConfig {
     let gateway = declare(section, "gateway", AfterReboot)
         .means("default route of the nodes")
         .text_or(DEFAULT_GATEWAY, values::address);
-    let dns = declare(section, "dns", AfterReboot)
+    let dns = declare(section, "dns", AtOnce)
         .means("one to three name servers, none of them a node; by default `network.gateway`")
         .list_or(vec![gateway], values::address);
     let count = section.list_length("dns").unwrap_or(1);
@@ -122,7 +122,7 @@ pub(super) fn network(section: &TableReader) -> NetworkConfig {
             .flag_or(false),
         mtu: declare(section, "mtu", AfterReboot)
             .means("MTU of the NICs, the bond and the bridges; by default 1500")
-            .with_caveat("safely only if every switch passes such frames: otherwise MooseFS hangs")
+            .with_caveat("safely only if every switch passes such frames, and in a running guest only when it restarts")
             .number(LAN_MTU_BYTES),
         ntp: declare(section, "ntp", AtOnce)
             .means("time servers for the nodes; by default Debian's pool")

@@ -54,7 +54,7 @@ pub enum Effect {
     /// Nodes have the value at once, but what they made with the old one stays, such as a file
     /// system.
     AtNextUse,
-    /// Only the `identity` stage reads the key. Nodes that differ in it still work together.
+    /// The key shapes the node's interfaces. Nodes that differ in it still work together.
     AfterReboot,
     /// Only an installation reads the key.
     AtInstallation,
@@ -75,9 +75,7 @@ impl Effect {
         match self {
             Self::AtOnce => "at once",
             Self::AtNextUse => "for what is set up later",
-            Self::AfterReboot => {
-                "after `cias run --stage identity --again` and a reboot of each node"
-            }
+            Self::AfterReboot => "when the nodes reboot, one by one",
             Self::AtInstallation => "only for servers that are installed with it",
             Self::AtJoin => "only for servers that join later",
             Self::Elsewhere(text) => text,

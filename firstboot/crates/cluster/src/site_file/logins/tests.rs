@@ -53,7 +53,7 @@ fn password(root: &Sysroot) -> String {
 }
 
 fn take(root: &Sysroot, text: &str) {
-    site_file::update_logins(root, text).unwrap();
+    update_logins(root, text).unwrap();
     site_file::replace(root, text).unwrap();
 }
 
@@ -112,7 +112,7 @@ fn no_key_counts_as_revoked_while_pmxcfs_is_down() {
     let root = tree.root();
     std::fs::remove_dir_all(root.path("/etc/pve")).unwrap();
     assert!(!pmxcfs::is_mounted(&root));
-    assert!(site_file::update_logins(&root, &site_text(&[], "a")).is_err());
+    assert!(update_logins(&root, &site_text(&[], "a")).is_err());
 }
 
 #[test]
@@ -160,4 +160,36 @@ fn a_newcomer_takes_the_password_and_brings_only_keys_that_are_not_from_its_medi
     take(&root, &site_text(&[of_cluster, deleted], "b"));
     assert_eq!(root.read_text(AUTHORIZED_KEYS).unwrap(), wanted);
     assert_eq!(password(&root), hash("b"));
+}
+
+#[test]
+fn neither_the_key_in_use_nor_the_last_way_in_is_revoked() {
+    // `ssh-keygen -l` prints this for the first key.
+    let in_use = Some("SHA256:RXm/ruZ0eTzRXKwi1AQEDynB0VgHQ2ac9KPSFdf/YnA");
+    let tree = node(&[key(1), key(2)]);
+    let root = tree.root();
+    let check = |keys: &[String], login_key| {
+        let new = site_file::parse(&root, &site_text(keys, "a")).unwrap();
+        let changes = LoginChanges::brought_by(&root, &new).unwrap();
+        changes
+            .require_way_in(&root, login_key)
+            .map_err(|error| error.to_string())
+    };
+
+    assert_eq!(check(&[key(1)], in_use), Ok(()));
+    assert!(
+        check(&[key(2), key(3)], in_use)
+            .unwrap_err()
+            .contains("has logged in")
+    );
+    assert_eq!(check(&[], None), Ok(()));
+
+    put_password(&root, &format!("!{}", hash("a")));
+    assert!(check(&[], None).unwrap_err().contains("last key"));
+    assert_eq!(check(&[key(2)], None), Ok(()));
+    assert_eq!(check(&[key(3)], None), Ok(()));
+}
+
+fn update_logins(root: &Sysroot, text: &str) -> Result<()> {
+    LoginChanges::brought_by(root, &site_file::parse(root, text)?)?.apply(root)
 }

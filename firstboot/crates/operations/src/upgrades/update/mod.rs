@@ -5,6 +5,7 @@
 pub(crate) mod mounts;
 pub(crate) mod participant;
 mod plan;
+pub(crate) mod reboots;
 mod rollout;
 mod safety;
 
@@ -16,6 +17,7 @@ use cias_host::parallel::parallel_map;
 use cias_platform::{Platform, capabilities};
 use cias_state::update::UpdateRecord;
 
+use self::plan::SurveyedNode;
 use self::rollout::{FOR_UPDATE, Rollout, RolloutEnd, UpdatedCluster};
 use crate::common::coordinator;
 use crate::common::local_node::{
@@ -59,7 +61,10 @@ pub fn run(
             other.command()
         )));
     }
-    let (mut record, mut plan) = plan::make(local_node, earlier.as_ref(), stops_guests)?;
+    // An update does the reboots of `cias site apply` too, so it may finish those.
+    let (mut record, mut plan) = plan::make(local_node, earlier.as_ref(), stops_guests, |peer| {
+        SurveyedNode::read(local_node, peer)
+    })?;
     if earlier.is_none() && record.remaining.is_empty() {
         return Ok(plan);
     }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use cias_cluster::peers::{self, ClusterPeer};
+use cias_cluster::site_file::pending_network;
 use cias_health::doctor;
 use cias_host::outcome::ErrorClass;
 use cias_host::wait::Wait;
@@ -29,7 +30,8 @@ const MOUNT_RELEASE_TIMEOUT: Duration = Duration::from_mins(1);
 pub(crate) fn boot_state(local_node: &LocalNode) -> Result<BootState> {
     Ok(BootState {
         boot_id: engine::current_boot_id(local_node.root).context("the boot id is unreadable")?,
-        reboot_reason: reboot::reason(local_node.root)?,
+        reboot_reason: pending_network::reboot_reason(local_node.root)?
+            .or(reboot::reason(local_node.root)?),
     })
 }
 

@@ -16,7 +16,7 @@ use crate::common::report::OperationReport;
 use crate::common::request::{self, EvacuationOptions, StopConsent, UpdateStep};
 
 /// How outdated a node is.
-struct SurveyedNode {
+pub(super) struct SurveyedNode {
     peer: ClusterPeer,
     qemu: Option<QemuVersion>,
     pending_packages: usize,
@@ -25,7 +25,21 @@ struct SurveyedNode {
 }
 
 impl SurveyedNode {
-    fn read(local_node: &LocalNode, peer: ClusterPeer) -> Result<Self> {
+    pub(super) fn new(
+        local_node: &LocalNode,
+        peer: ClusterPeer,
+        work: Vec<String>,
+    ) -> Result<Self> {
+        Ok(Self {
+            qemu: qemu::installed_on(local_node.system, &local_node.identity.name, &peer)?,
+            peer,
+            pending_packages: 0,
+            work,
+        })
+    }
+
+    /// Asks the node for its packages, and whether it must reboot.
+    pub(super) fn read(local_node: &LocalNode, peer: ClusterPeer) -> Result<Self> {
         log::info!("{} looks for updates", peer.name);
         let changes = local_node.request(&peer, request::ListUpdates)?;
         let mut work = describe_changes(&changes);
@@ -35,10 +49,8 @@ impl SurveyedNode {
             None => {}
         }
         Ok(Self {
-            qemu: qemu::installed_on(local_node.system, &local_node.identity.name, &peer)?,
-            peer,
             pending_packages: changes.len(),
-            work,
+            ..Self::new(local_node, peer, work)?
         })
     }
 }
@@ -49,6 +61,7 @@ pub(super) fn make(
     local_node: &LocalNode,
     earlier: Option<&UpdateRecord>,
     stops_guests: bool,
+    survey: impl Fn(ClusterPeer) -> Result<SurveyedNode>,
 ) -> Result<(UpdateRecord, OperationReport)> {
     let me = &local_node.identity.name;
     let unfinished = earlier.and_then(|it| it.current.as_deref());
@@ -56,7 +69,7 @@ pub(super) fn make(
     require_in_service(&members, unfinished)?;
     let mut nodes = Vec::new();
     for peer in members {
-        nodes.push(SurveyedNode::read(local_node, peer)?);
+        nodes.push(survey(peer)?);
     }
     // With the oldest QEMU first, each node's VMs can run on all others. Among equals this node
     // comes last, so that the administrator can watch for as long as possible.

@@ -52,8 +52,10 @@ impl Rollout<'_> {
                 self.execute(&node, UpdateStep::ReplaceMount)?;
             } else if self.record.boot_before.is_none() {
                 self.evacuate(&node)?;
-                log::info!("{node} installs its packages");
-                self.execute(&node, UpdateStep::Install)?;
+                if !self.record.only_reboots {
+                    log::info!("{node} installs its packages");
+                    self.execute(&node, UpdateStep::Install)?;
+                }
                 self.reboot_if_needed(&node)?;
                 if self.record.boot_before.is_some() && node == self.record.coordinator {
                     return Ok(RolloutEnd::CoordinatorReboots);
@@ -71,7 +73,7 @@ impl Rollout<'_> {
             let Some(next) = self.record.remaining.first().cloned() else {
                 break;
             };
-            if !self.record.replaces_mounts {
+            if !self.record.replaces_mounts && !self.record.only_reboots {
                 log::info!("{next} downloads any packages that it lacks");
                 self.execute(&next, UpdateStep::Download)?;
             }
@@ -120,10 +122,12 @@ impl Rollout<'_> {
         if let Some(boot_before) = self.record.boot_before.take() {
             let state = self.cluster.wait_for_boot(node, &boot_before)?;
             if let Some(reason) = state.reboot_reason {
-                bail!(
-                    "{node} has rebooted, but {reason}: repair its boot loader, or choose a kernel with \
-                     `proxmox-boot-tool kernel pin`"
-                );
+                let remedy = if self.record.only_reboots {
+                    "/var/log/cias/firstboot.log there may show why"
+                } else {
+                    "repair its boot loader, or choose a kernel with `proxmox-boot-tool kernel pin`"
+                };
+                bail!("{node} has rebooted, but {reason}: {remedy}");
             }
             line += ", and has rebooted";
         }

@@ -63,6 +63,7 @@ const HARMLESS: &[&str] = &[
     "moosefs-version",
     "site-file",
     "sshd",
+    "settings",
     "hook",
     "template",
     "release",

@@ -92,6 +92,8 @@ impl UpdatedCluster for FakeCluster {
     fn execute(&self, node: &str, step: UpdateStep) -> Result<OperationReport> {
         let mut report = OperationReport::default();
         let mut installed = self.installed.borrow_mut();
+        let needs_packages = matches!(step, UpdateStep::Download | UpdateStep::Install);
+        assert!(!needs_packages || !self.saved.borrow().only_reboots);
         match step {
             UpdateStep::CheckHealthy => self.is_known_healthy.set(true),
             UpdateStep::EvacuateWith(_) => {
@@ -177,6 +179,28 @@ fn a_node_that_boots_its_old_kernel_stays_in_maintenance_and_is_not_rebooted_aga
     assert!(error.to_string().contains("old kernel"));
     assert_eq!(cluster.boots(), [1]);
     assert!(cluster.in_maintenance.take().is_some());
+}
+
+#[test]
+fn new_settings_take_one_reboot_of_each_node_and_no_packages() {
+    let cluster = FakeCluster {
+        needed_boots: 1,
+        installed: RefCell::new(["a", "b"].map(|name| (name.to_owned(), 0)).into()),
+        ..FakeCluster::default()
+    };
+    let mut rollout = Rollout {
+        cluster: &cluster,
+        record: UpdateRecord {
+            coordinator: "c".to_owned(),
+            remaining: vec!["a".to_owned(), "b".to_owned()],
+            only_reboots: true,
+            ..UpdateRecord::default()
+        },
+        evacuation: FOR_UPDATE,
+        report: OperationReport::default(),
+    };
+    assert_eq!(rollout.run().unwrap(), RolloutEnd::Finished);
+    assert_eq!(cluster.boots(), [1, 1]);
 }
 
 #[test]
