@@ -8,6 +8,7 @@ use cias_host::outcome::EXIT_CODES_HELP;
 use clap::{Parser, Subcommand};
 use completions::CompletionsArgs;
 
+use crate::commands::apply::ApplyArgs;
 use crate::commands::build::BuildArgs;
 use crate::commands::check::CheckArgs;
 use crate::commands::customize::CustomizeArgs;
@@ -24,8 +25,8 @@ use crate::commands::trial::TryArgs;
 use crate::commands::watch::WatchArgs;
 use crate::commands::write::WriteArgs;
 use crate::commands::{
-    build, check, customize, diff, forecast, gateway_image, init, inspect, node_program, packages,
-    pxe, reset, trial, watch, write,
+    apply, build, check, customize, diff, forecast, gateway_image, init, inspect, node_program,
+    packages, pxe, reset, trial, watch, write,
 };
 
 /// Remasters the ISO of Proxmox VE 3.2 or 9 so that servers install themselves
@@ -64,6 +65,7 @@ pub fn run(cli: Cli) -> Result<()> {
         Command::Write(args) => write::run(&args),
         Command::Pxe(args) => pxe::run(&args),
         Command::Watch(args) => watch::run(&args),
+        Command::Apply(args) => apply::run(&args),
         Command::Completions(args) => completions::run(&args),
     }
 }
@@ -281,6 +283,21 @@ Examples:
   cias-builder watch site.toml
   cias-builder watch site.toml --until-nodes 3 --timeout 45m --json")]
     Watch(WatchArgs),
+    /// Change a running cluster, so that it does what the site file says
+    ///
+    /// Checks the file, logs in to one node as root with your ssh, shows the plan, and asks. The
+    /// secrets and the hooks' files go along. Nodes whose network changes reboot one by one, with
+    /// their guests moved away. The cluster goes on if the connection is lost, and after Ctrl-C.
+    /// No disk is erased.
+    #[command(after_long_help = "\
+Exit codes: 0 applied, or nothing to change; 1 failed, and the same command goes
+on; 3 the site file is not usable; 4 ssh is missing; 5 refused; 6 the node, the
+quorum or a Master is missing; 7 with --dry-run, the cluster differs.
+
+Examples:
+  cias-builder apply site.toml
+  cias-builder apply site.toml --host pve2 --dry-run --json")]
+    Apply(ApplyArgs),
     /// Print the completion script for bash, zsh or fish
     Completions(CompletionsArgs),
 }

@@ -1,5 +1,6 @@
 //! The commands of `cias-builder`, one module for each.
 
+pub(crate) mod apply;
 pub mod build;
 pub(crate) mod check;
 pub mod customize;

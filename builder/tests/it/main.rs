@@ -1,6 +1,7 @@
 //! Integration tests of the builder. Most of them run the built binary.
 #![expect(clippy::unwrap_used, reason = "a test stops at the first surprise")]
 
+mod apply;
 mod bench;
 mod build;
 mod ci_pipelines;

@@ -54,6 +54,7 @@ const NOT_RUN: &[(&str, &str)] = &[
     ("cias gateway", "needs a site with a gateway"),
     ("cias status-page", "runs until it is ended"),
     ("cias witness", "runs until it is ended"),
+    ("cias-builder apply", "needs a cluster"),
     ("cias-builder gateway-image", "needs a mirror"),
     ("cias-builder match", "needs the facts of a machine"),
     ("cias-builder packages", "needs a mirror"),
