@@ -54,7 +54,7 @@ pub(crate) fn run(lab: &Lab) -> Result<()> {
     check_open(&rack)?;
 
     let mut guide = Guide::open("close-the-storage")?;
-    apply_closed_site(&rack, &mut guide)?;
+    apply_closed_site(&rack)?;
     check_ports(&rack, &NODE_ADDRESSES[..2])?;
     storage_key::wait_until_required(&rack)?;
     storage_key::check_nobody_is_refused(&rack, HOST)?;
@@ -122,21 +122,21 @@ fn check_open(rack: &Rack) -> Result<()> {
     Ok(())
 }
 
-fn apply_closed_site(rack: &Rack, guide: &mut Guide) -> Result<()> {
+fn apply_closed_site(rack: &Rack) -> Result<()> {
     let server = &rack.servers[0];
     let mut site: DocumentMut = server.run("cat /etc/cias/site.toml")?.parse()?;
     site["moosefs"]["closed"] = value(true);
     site["moosefs"]["clients"] = value(Array::from_iter([CLIENT_ADDRESS]));
     server.write_file("/root/new.toml", 0o600, site.to_string())?;
 
+    let apply = "cias site apply /root/new.toml --yes";
     if rack.platform == Platform::Pve9 {
         let file = "/etc/pve/qemu-server/150.conf";
         server.run(&format!("echo 'hookscript: a_mfs:snippets/hook' >{file}"))?;
-        let apply = "cias site apply /root/new.toml --yes";
         server.run_expecting(apply, 5, &["guest 150 cannot start"])?;
         server.run(&format!("rm {file}"))?;
     }
-    guide.step("site apply")?.run(rack, 0, &["moosefs.closed"])
+    rack.run_and_show(0, apply, &["moosefs.closed"])
 }
 
 /// Of the [`MACHINES`], only the client reaches the Master and the chunkservers of these `nodes`.

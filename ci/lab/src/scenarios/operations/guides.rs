@@ -82,22 +82,22 @@ fn maintain_node(rack: &Rack, host: usize) -> Result<()> {
 
 fn change_settings(rack: &Rack) -> Result<()> {
     let server = &rack.servers[1];
-    let before = server.run("mfsgettrashtime /mnt/mfs")?;
+    let check = "mfsgettrashtime /mnt/mfs";
+    let before = server.run(check)?;
     let is_changed = "grep 'trash_time = 7200' /etc/cias/site.toml";
 
     let mut guide = Guide::open("change-settings")?;
-    // The lab is the workstation, and writes its own file to the node in place of this block.
-    guide.step("scp ")?;
+    // The scenario `apply` runs this command. Here the node's own takes its place.
+    guide.step("cias-builder apply")?;
     let mut site: DocumentMut = rack.site.clone();
     site["moosefs"]["trash_time"] = value(7200);
     server.write_file("/root/new.toml", 0o600, site.to_string())?;
-    guide.step("site apply")?.run(rack, 1, &["trash_time"])?;
-    let check = guide.step("mfsgettrashtime")?;
-    check.run(rack, 1, &["7200"])?;
+    rack.run_and_show(1, "cias site apply /root/new.toml --yes", &["trash_time"])?;
+    rack.run_and_show(1, check, &["7200"])?;
     rack.wait_on_each(is_changed)?;
 
     guide.step("site.toml.before")?.run(rack, 1, &[])?;
-    check.run(rack, 1, &[&before])?;
+    rack.run_and_show(1, check, &[&before])?;
     rack.wait_on_each(&format!("! {is_changed}"))?;
     rack.wait_until_healthy(3)?;
     guide.finish()

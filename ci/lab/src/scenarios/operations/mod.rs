@@ -2,6 +2,7 @@
 
 mod address_range;
 mod alerts;
+mod apply;
 mod broken_cluster;
 mod closed_storage;
 mod database_guest;
@@ -9,6 +10,7 @@ mod day_two;
 mod declared_storage;
 mod departures;
 mod disk_removal;
+mod every_key;
 mod exercise;
 mod failed_moves;
 mod failing_disk;
@@ -470,6 +472,18 @@ pub(crate) const ALL: &[Scenario] = &[
         description: "a client that trusts the cluster's CA reaches the VIP through a takeover; a proxy and subscriptions are applied, and a hardened sshd is found",
         image: ImageVariant::Pve9,
         run: |lab| run_on_cluster(lab, "vip-certificate", 3, vip_certificate::run),
+    },
+    Scenario {
+        name: "apply",
+        description: "`cias-builder apply` changes the name server, the MTU and an SSH key under guests that write, despite a lost connection and a switch without jumbo frames",
+        image: ImageVariant::Pve9,
+        run: |lab| run_on_cluster(lab, "apply", 3, apply::run),
+    },
+    Scenario {
+        name: "every-key",
+        description: "the keys of the site file change on a running node, and take effect at once or with its reboot",
+        image: ImageVariant::Pve9,
+        run: |lab| run_on_cluster(lab, "every-key", 1, every_key::run),
     },
     Scenario {
         name: "update",
