@@ -82,12 +82,12 @@ pub(super) fn check_mtu(system: &System, node: &ProbedNode) -> Result<Option<Pro
     let lan = node.site.network.lan;
     let mut others = networks::comparable_nodes(system, node)?;
     let addresses: Vec<_> = others.iter().map(|peer| peer.address).collect();
-    let pass_large = answering_nodes(system.runner, lan, &addresses, wanted)?;
+    let pass_large = answering_nodes(system.runner, &node.site, lan, &addresses, wanted)?;
     others.retain(|peer| !pass_large.contains(&peer.address));
 
     // A node that answers no ping at all is another check's finding.
     let addresses: Vec<_> = others.iter().map(|peer| peer.address).collect();
-    let pass_small = answering_nodes(system.runner, lan, &addresses, ETHERNET_MTU)?;
+    let pass_small = answering_nodes(system.runner, &node.site, lan, &addresses, ETHERNET_MTU)?;
     others.retain(|peer| pass_small.contains(&peer.address));
     let Some(peer) = others.first() else {
         return Ok(None);

@@ -196,6 +196,21 @@ fn values_that_need_pve9(site: &Site) -> Vec<(String, String, String)> {
             report(key, problem, "give a schedule such as mon..fri 22:30");
         }
     }
+    report_missing_features(site, &mut report);
+    for name in ["swapsize", "maxvz"] {
+        if site.install.size_gib(name) == Some(0) {
+            report(
+                &format!("install.{name}"),
+                "the installer of Proxmox VE 3.2 always creates this volume",
+                "set at least 1",
+            );
+        }
+    }
+    findings
+}
+
+/// Calls `report` with the key, the problem and the fix for each feature that only Proxmox VE 9 has.
+fn report_missing_features(site: &Site, report: &mut impl FnMut(&str, &str, &str)) {
     if site.network.vlan_aware {
         let problem = "Proxmox VE 3.2 has no VLAN-aware bridge";
         report("network.vlan_aware", problem, "remove the key");
@@ -227,16 +242,6 @@ fn values_that_need_pve9(site: &Site) -> Vec<(String, String, String)> {
     if site.proxmox.vip_name.is_some() {
         report("proxmox.vip_name", problem, "remove the key");
     }
-    for name in ["swapsize", "maxvz"] {
-        if site.install.size_gib(name) == Some(0) {
-            report(
-                &format!("install.{name}"),
-                "the installer of Proxmox VE 3.2 always creates this volume",
-                "set at least 1",
-            );
-        }
-    }
-    findings
 }
 
 fn unsupported_traffic(platform: Platform, site: &Site) -> Vec<(String, String, String)> {
