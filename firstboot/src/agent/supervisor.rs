@@ -15,6 +15,7 @@ use cias_site::Site;
 use cias_state::backoff::Backoff;
 use cias_state::engine;
 use cias_state::journal::{self, JournalState};
+use cias_state::node::Node;
 use cias_state::repeated_error::RepeatedError;
 use cias_state::role::MasterRole;
 use cias_storage::moosefs::{daemon, steps};
@@ -68,19 +69,16 @@ fn find_missing(root: &Sysroot, site: &Site) -> Result<Vec<String>> {
     let runner = cias_platform::programs::quiet_runner();
     let system = System::new(root.clone(), &runner);
     let master_role = MasterRole::of(root, Some(role));
-    let mut lost = steps::needed_repairs(site, identity, master_role, &system)?;
+    let node = Node::new(root, site.clone(), identity.clone());
+    let mut lost = steps::needed_repairs(&node, master_role, &system)?;
     if master_role == MasterRole::Elected && liveness::is_writable(root) {
-        lost.extend(master_steps_not_yet_run(site, &state, master_role));
+        lost.extend(master_steps_not_yet_run(&node, &state));
     }
     Ok(lost)
 }
 
 /// The Master's steps that the last `cias run` lacked, because the node was not the Master then.
-fn master_steps_not_yet_run(
-    site: &Site,
-    state: &JournalState,
-    master_role: MasterRole,
-) -> Vec<String> {
+fn master_steps_not_yet_run(node: &Node, state: &JournalState) -> Vec<String> {
     let has_run = |name: &str| {
         state
             .stages
@@ -88,8 +86,9 @@ fn master_steps_not_yet_run(
             .flat_map(|stage| &stage.steps)
             .any(|step| step.name == name)
     };
-    let ordinary_steps = provision::steps(site, state, MasterRole::NotMaster);
-    let names = provision::steps(site, state, master_role)
+    let steps_as = |role| provision::steps(&node.root, &node.site, state, role);
+    let ordinary_steps = steps_as(MasterRole::NotMaster);
+    let names = steps_as(MasterRole::Elected)
         .into_iter()
         .map(|step| step.name().to_owned());
     names

@@ -17,11 +17,8 @@ const LOCAL_COPY: &str = "/etc/cluster/cluster.conf";
 /// the two renames.
 fn member_with_interrupted_edit(before: &[&str], after: &[&str]) -> TestNode {
     let node = TestNode::new();
-    node.run(
-        &CreateClusterStep::new(&node.site, &node.identity),
-        &node.commands(),
-    )
-    .unwrap();
+    node.run(&CreateClusterStep::new(&node.context), &node.commands())
+        .unwrap();
     let root = node.root();
     std::fs::write(root.path(LOCAL_COPY), cluster::conf(before)).unwrap();
     std::fs::write(root.path(CLUSTER_CONF_OLD), cluster::conf(before)).unwrap();
@@ -42,10 +39,7 @@ fn a_lone_node_that_boots_without_its_list_gets_it_back_and_any_other_waits_for_
         let node = member_with_interrupted_edit(before, after);
         node.cluster.boot();
         let commands = node.commands();
-        let done = node.run(
-            &CreateClusterStep::new(&node.site, &node.identity),
-            &commands,
-        );
+        let done = node.run(&CreateClusterStep::new(&node.context), &commands);
         let context = format!("{before:?} {after:?} {done:?}");
         if let Some(name) = wanted {
             done.unwrap();

@@ -9,7 +9,7 @@ use cias_host::outcome::ErrorClass;
 use cias_host::system::System;
 use cias_platform::cluster::{self, daemon, database, pvecm, stack};
 use cias_platform::node_certificate;
-use cias_site::{NodeIdentity, Site};
+use cias_state::node::Node;
 use cias_state::step::{Step, StepFinding};
 
 use crate::enrol::kept_key;
@@ -23,34 +23,27 @@ use crate::root_keys;
 const CREATE_TIMEOUT: Duration = Duration::from_mins(3);
 
 pub struct CreateClusterStep {
-    site: Site,
-    identity: NodeIdentity,
+    node: Node,
 }
 
 impl CreateClusterStep {
-    pub fn new(site: &Site, identity: &NodeIdentity) -> Self {
-        Self {
-            site: site.clone(),
-            identity: identity.clone(),
-        }
-    }
-
-    fn cluster_name(&self) -> &str {
-        &self.site.site.cluster_name
+    pub fn new(node: &Node) -> Self {
+        Self { node: node.clone() }
     }
 
     /// Creates the cluster. The output of `pvecm` is reported only if the cluster does not appear.
     fn create(&self, system: &System) -> Result<()> {
-        hosts::require_entry(&system.root, &self.identity.name, self.identity.address)?;
-        let links = links::from_site(system.runner, &self.site, self.identity.address)?;
+        let Node { site, identity, .. } = &self.node;
+        hosts::require_entry(&system.root, &identity.name, identity.address)?;
+        let links = links::from_site(system.runner, site, identity.address)?;
         root_keys::back_up(&system.root)?;
         trust::keep_root_key(system)?;
-        kept_key::keep(&system.root, &self.site)?;
+        kept_key::keep(&system.root, site)?;
 
         database::set_aside_stale_key(&system.root)?;
         node_certificate::mark_new_cluster(&system.root)?;
 
-        let create = pvecm::create(self.cluster_name(), &links).timeout(CREATE_TIMEOUT);
+        let create = pvecm::create(self.node.cluster_name(), &links).timeout(CREATE_TIMEOUT);
         let failure = pvecm::attempt(system.runner, &create)?;
         self.wait_for_cluster(system, &failure)
     }
@@ -69,7 +62,8 @@ impl CreateClusterStep {
     }
 
     fn wait_for_cluster(&self, system: &System, failure: &str) -> Result<()> {
-        if wait_for_members(system, self.cluster_name(), &[], CLUSTER_VISIBLE_TIMEOUT)? {
+        let name = self.node.cluster_name();
+        if wait_for_members(system, name, &[], CLUSTER_VISIBLE_TIMEOUT)? {
             return Ok(());
         }
 
@@ -79,9 +73,8 @@ impl CreateClusterStep {
             failure
         };
         Err(ErrorClass::TryLater.error(format!(
-            "the cluster {} was made, but /etc/pve/.members does not show it with quorum after {} s (its start said: {output}): `pvecm status` and \
+            "the cluster {name} was made, but /etc/pve/.members does not show it with quorum after {} s (its start said: {output}): `pvecm status` and \
              {} show more",
-            self.cluster_name(),
             CLUSTER_VISIBLE_TIMEOUT.as_secs(),
             cluster::of(&system.root).log_advice
         )))
@@ -95,20 +88,22 @@ impl Step for CreateClusterStep {
     }
 
     fn check(&self, system: &System) -> Result<StepFinding> {
-        let todo = format!("create the cluster {} with this node", self.cluster_name());
-        membership_steps::check(&system.root, self.cluster_name(), todo)
+        let cluster = self.node.cluster_name();
+        let todo = format!("create the cluster {cluster} with this node");
+        membership_steps::check(&system.root, cluster, todo)
     }
 
     fn apply(&self, system: &System) -> Result<Vec<String>> {
-        match membership_steps::repair_and_read_state(system, self.cluster_name())? {
+        let cluster = self.node.cluster_name();
+        match membership_steps::repair_and_read_state(system, cluster)? {
             MembershipState::Standalone => self.create(system)?,
             MembershipState::HalfJoined => self.resume_creation(system)?,
             MembershipState::NoQuorum => {
-                membership_steps::wait_for_quorum(system, self.cluster_name())?;
+                membership_steps::wait_for_quorum(system, cluster)?;
             }
             _ => {}
         }
-        membership_steps::finish_membership(system, self.cluster_name())?;
+        membership_steps::finish_membership(system, cluster)?;
         Ok(Vec::new())
     }
 }
@@ -123,7 +118,7 @@ mod tests {
     use crate::testing::simulated::TestNode;
 
     fn step(node: &TestNode) -> Box<dyn Step> {
-        Box::new(CreateClusterStep::new(&node.site, &node.identity))
+        Box::new(CreateClusterStep::new(&node.context))
     }
 
     #[test]

@@ -14,18 +14,15 @@ const PEM: &str = "/etc/pve/nodes/me/pve-ssl.pem";
 /// A member with all of the files.
 fn member() -> TestNode {
     let node = TestNode::new();
-    node.run(
-        &CreateClusterStep::new(&node.site, &node.identity),
-        &node.commands(),
-    )
-    .unwrap();
+    node.run(&CreateClusterStep::new(&node.context), &node.commands())
+        .unwrap();
     assert_eq!(find_missing(&node.root()).unwrap(), [""; 0]);
     node
 }
 
 #[test]
 fn the_next_run_creates_what_pvecm_left_out() {
-    let step = |node: &TestNode| CreateClusterStep::new(&node.site, &node.identity);
+    let step = |node: &TestNode| CreateClusterStep::new(&node.context);
     let updates = "pvecm updatecerts";
     let restart = "service pveproxy restart";
     for (path, left, lacking, wanted) in [
@@ -84,11 +81,8 @@ fn the_next_run_creates_what_pvecm_left_out() {
 fn a_member_whose_cron_does_not_find_the_backups_is_not_done() {
     let node = member();
     std::fs::remove_file(node.root().path(BACKUP_SCHEDULE_LINK)).unwrap();
-    node.run(
-        &CreateClusterStep::new(&node.site, &node.identity),
-        &node.commands(),
-    )
-    .unwrap();
+    node.run(&CreateClusterStep::new(&node.context), &node.commands())
+        .unwrap();
     assert_eq!(
         std::fs::read_link(node.root().path(BACKUP_SCHEDULE_LINK))
             .unwrap()
@@ -104,19 +98,13 @@ fn what_cannot_be_made_is_named_and_tried_again() {
     let commands =
         cias_platform::programs::Fake::default().fails("pvecm updatecerts", 255, "no openssl");
     let error = node
-        .run(
-            &CreateClusterStep::new(&node.site, &node.identity),
-            &commands,
-        )
+        .run(&CreateClusterStep::new(&node.context), &commands)
         .unwrap_err();
     assert_eq!(ErrorClass::of(&error), ErrorClass::TryLater);
     assert!(
         error.to_string().contains(PEM) && error.to_string().contains("no openssl"),
         "{error:#}"
     );
-    node.run(
-        &CreateClusterStep::new(&node.site, &node.identity),
-        &node.commands(),
-    )
-    .unwrap();
+    node.run(&CreateClusterStep::new(&node.context), &node.commands())
+        .unwrap();
 }

@@ -13,6 +13,7 @@ use cias_host::system::Sysroot;
 use cias_host::{files, startup};
 use cias_master::keepalived;
 use cias_site::installed;
+use cias_state::node::Node;
 use cias_state::shared_storage::SharedStorage;
 use cias_state::{journal, pause, role, runtime};
 use cias_storage::moosefs::daemon::MfsDaemon;
@@ -62,9 +63,7 @@ fn read_voting_node(root: &Sysroot, is_terminated: Arc<AtomicBool>) -> Result<Vo
         .zip(state.identity)
         .context("this node has no address yet")?;
     Ok(VotingNode {
-        root: root.clone(),
-        site: installed::load(root)?,
-        identity,
+        node: Node::new(root, installed::load(root)?, identity),
         id,
         is_outdated: Arc::default(),
         is_terminated,

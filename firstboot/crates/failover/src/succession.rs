@@ -67,7 +67,7 @@ pub(crate) fn take_role(system: &System, node: &VotingNode) -> Result<()> {
         "the successor shuts down too"
     );
 
-    let taken = ConfigureKeepalived::new(&node.site, &node.identity)
+    let taken = ConfigureKeepalived::new(node)
         .set_succeeding(system, true)
         .and_then(|()| wait_for_takeover(system, &before, node.id, &node.identity.name));
     reset_priority(system, node)?;
@@ -79,12 +79,12 @@ pub(crate) fn take_role(system: &System, node: &VotingNode) -> Result<()> {
 pub(crate) fn watch_switch(system: &System, node: &VotingNode, before: &ElectorView) -> Result<()> {
     if let Err(error) = wait_for_takeover(system, before, node.id, "this node") {
         log::debug!("switch: {error:#}");
-        ConfigureKeepalived::new(&node.site, &node.identity).set_manual(system, false)?;
+        ConfigureKeepalived::new(node).set_manual(system, false)?;
     }
     Ok(())
 }
 
 /// Ends the preemption of [`take_role`], also after that was interrupted.
 pub(crate) fn reset_priority(system: &System, node: &VotingNode) -> Result<()> {
-    ConfigureKeepalived::new(&node.site, &node.identity).set_succeeding(system, false)
+    ConfigureKeepalived::new(node).set_succeeding(system, false)
 }

@@ -109,14 +109,13 @@ impl FailoverContext {
     /// Like [`Self::quorate_members`], for loops to which it does not matter if the list of online
     /// nodes is some seconds old.
     pub fn recent_quorate_members(&self) -> Result<Members> {
-        let cluster = &self.node.site.site.cluster_name;
+        let cluster = self.node.cluster_name();
         self.require_quorum(self.recent_members.read(&self.node.root, cluster)?)
     }
 
     fn require_quorum(&self, members: Option<Members>) -> Result<Members> {
         pause::ensure_not_paused(&self.node.root)?;
-        let members =
-            members.filter(|members| members.is_quorate_in(&self.node.site.site.cluster_name));
+        let members = members.filter(|members| members.is_quorate_in(self.node.cluster_name()));
         let members = members.context("/etc/pve has no quorum: `pvecm status` counts the votes")?;
         liveness::poll(&self.node.root)?;
         Ok(members)
@@ -140,8 +139,7 @@ impl FailoverContext {
 
     /// An event about this node. Each of the `lines` is a detail.
     pub fn event(&self, kind: EventKind, subject: &str, remedy: &str, lines: &[String]) -> Event {
-        let here = cias_notify::local_node(&self.node.root);
-        Event::report(kind, &self.node.site, &here, subject, remedy, lines)
+        cias_notify::report(&self.node, kind, subject, remedy, lines)
     }
 
     /// Notifies the administrator from a new thread, so that the caller does not wait for a mail

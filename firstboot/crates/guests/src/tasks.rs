@@ -53,7 +53,7 @@ pub fn of_node(root: &Sysroot) -> Vec<Task> {
         )
         .only_if(root.is_real()),
         Task::new("ha-resources", HA_CHECK_INTERVAL, |node| {
-            ha_resources::update(node.system, &node.site()?, &node.identity()?.name)
+            ha_resources::update(node.system, &node.load()?)
         })
         .only_if(uses_ha)
         .needs(liveness::is_writable),

@@ -24,7 +24,7 @@ use cias_status_page::readings::Reading;
 use crate::causes::{self, Causes};
 use crate::mail::{HealthMailer, Unexamined};
 use crate::power_cut::PowerCutWatcher;
-use crate::probes::{PROBES, Probe, ProbedNode, Schedule, Scope, members};
+use crate::probes::{PROBES, Pace, Probe, ProbedNode, Schedule, Scope, members};
 use crate::tracker::ProbeTracker;
 use crate::{acknowledged, ages};
 
@@ -101,7 +101,7 @@ impl HealthMonitor {
         let is_member = crate::is_unpaused_member(root);
         let node = site
             .filter(|_| is_member)
-            .map(|site| ProbedNode::read(root, site).map(Arc::new))
+            .map(|site| ProbedNode::read(root, site, Pace::Patient).map(Arc::new))
             .transpose();
         self.lock().node = node.as_ref().ok().cloned().flatten();
         node.map(drop)

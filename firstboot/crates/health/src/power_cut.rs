@@ -111,7 +111,7 @@ impl PowerCutWatcher {
         {
             // The record comes first: if it cannot be written, each poll would send the message again.
             REPORTED_FILE.write(root, &now.max(cut.until))?;
-            cias_notify::send_event(system, &node.site, cut.to_event(root, node));
+            cias_notify::send_event(system, &node.site, cut.to_event(node));
         }
         Ok(())
     }
@@ -211,7 +211,7 @@ impl PowerCut {
         self.missing_nodes.is_empty() && self.down.is_empty()
     }
 
-    fn to_event(&self, root: &Sysroot, node: &ProbedNode) -> Event {
+    fn to_event(&self, node: &ProbedNode) -> Event {
         let total = self.back.len() + self.down.len();
         let mut subject = format!(
             "power cut of the site: {} of {total} guests are back",
@@ -227,23 +227,15 @@ impl PowerCut {
         )];
         for (state, ids) in [("not running", &self.down), ("back", &self.back)] {
             if !ids.is_empty() {
-                let names = ids.iter().map(|id| (*id, read_guest_name(root, *id)));
+                let names = ids.iter().map(|id| (*id, read_guest_name(&node.root, *id)));
                 lines.push(format!("{state}: {}", list_guests(names, MAX_LIST_BYTES)));
             }
         }
 
-        let here = cias_notify::local_node(root);
         let remedy = "`cias doctor` shows whether anything is still wrong";
         Event {
             is_failure: !self.is_over(),
-            ..Event::report(
-                EventKind::Power,
-                &node.site,
-                &here,
-                &subject,
-                remedy,
-                &lines,
-            )
+            ..cias_notify::report(node, EventKind::Power, &subject, remedy, &lines)
         }
     }
 }

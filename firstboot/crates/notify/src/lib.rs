@@ -33,9 +33,10 @@ use cias_host::system::{Sysroot, System};
 use cias_host::{files, logging};
 use cias_site::Site;
 use cias_state::journal;
+use cias_state::node::Node;
 use serde::{Deserialize, Serialize};
 
-use self::event::LocalNode;
+use self::event::{EventKind, LocalNode};
 
 pub use event::Event;
 pub use queue::{QUEUE_POLL_INTERVAL, QueueSender};
@@ -239,6 +240,18 @@ pub fn admit_with_file(path: &Path, key: &str, now: u64) -> Result<bool> {
 
     files::write(path, serde_json::to_string(&limiter)?, 0o600)?;
     Ok(true)
+}
+
+/// An [`Event::report`] from this node.
+pub fn report(
+    node: &Node,
+    kind: EventKind,
+    subject: &str,
+    remedy: &str,
+    lines: &[String],
+) -> Event {
+    let here = local_node(&node.root);
+    Event::report(kind, &node.site, &here, subject, remedy, lines)
 }
 
 /// This node's name and role, as far as they are known.

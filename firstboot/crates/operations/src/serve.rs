@@ -8,8 +8,8 @@ use cias_host::files;
 use cias_host::system::Sysroot;
 use cias_platform::cluster::ha_fencing;
 use cias_platform::command;
-use cias_site::installed;
-use cias_state::{journal, unfinished};
+use cias_state::node::Node;
+use cias_state::unfinished;
 use cias_storage::backup;
 use cias_storage::moosefs::old_mount::MountFacts;
 use serde_json::Value;
@@ -37,10 +37,9 @@ pub fn run_operation<T>(
 ) -> Result<T> {
     command::logged(root, command_line, OPERATIONS_LOG, |system| {
         operation(&LocalNode {
+            node: Node::load(root)?,
             system,
             root,
-            site: installed::load(root)?,
-            identity: journal::read_identity(root)?,
             command_line,
             handle_request,
         })

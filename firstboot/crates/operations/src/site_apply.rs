@@ -7,6 +7,7 @@ use anyhow::{Context, Result};
 use cias_cluster::site_file::{self, logins::LoginChanges};
 use cias_site::changes::ApplyReport;
 use cias_site::{former_defaults, installed};
+use cias_state::node::Node;
 use cias_state::unfinished;
 use cias_state::update::UpdateRecord;
 
@@ -66,8 +67,7 @@ pub fn run(
         // From here on, the record of the turns shows what is left.
         unfinished::end(root, local_node.command_line)?;
         let with_new_site = LocalNode {
-            site: installed::load(root)?,
-            identity: local_node.identity.clone(),
+            node: Node::new(root, installed::load(root)?, local_node.identity.clone()),
             ..*local_node
         };
         done.append(reboot.execute(&with_new_site)?);

@@ -1,5 +1,6 @@
-//! What a node remembers: its journal, the agent's state, and the steps of each stage. It also says
-//! whether this node is the Master ([`role`]), and which storage it has ([`shared_storage`]).
+//! What a node remembers: its journal, the agent's state, and the steps of each stage. A
+//! [`node::Node`] has its site and its identity, and says whether it is the Master ([`role`]) and which
+//! storage it has ([`shared_storage`]).
 #![cfg_attr(
     test,
     allow(clippy::disallowed_methods, reason = "tests set up their own files")
@@ -13,6 +14,7 @@ pub mod engine;
 pub mod events;
 pub mod jobs;
 pub mod journal;
+pub mod node;
 pub mod owned_file;
 pub mod pause;
 pub mod periodic;

@@ -11,6 +11,7 @@ use cias_platform::programs::quiet_runner;
 use cias_site::{NodeIdentity, Site};
 
 use crate::journal;
+use crate::node::Node;
 use crate::repeated_error::RepeatedError;
 use crate::role::MasterRole;
 
@@ -106,8 +107,8 @@ impl Task {
     }
 }
 
-/// The node as a task sees it. Its files are read on demand: they change while the agent runs, and
-/// a damaged one must not stop the tasks that do without it.
+/// A [`Node`] that is not loaded yet. A task reads in each round only the files that it needs: they
+/// change while the agent runs, and a damaged one must not stop the tasks that do without it.
 pub struct TaskNode<'a> {
     pub root: &'a Sysroot,
     /// Its commands stay out of the log.
@@ -115,6 +116,10 @@ pub struct TaskNode<'a> {
 }
 
 impl TaskNode<'_> {
+    pub fn load(&self) -> Result<Node> {
+        Node::load(self.root)
+    }
+
     pub fn site(&self) -> Result<Site> {
         cias_site::installed::load(self.root)
     }

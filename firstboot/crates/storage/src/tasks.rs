@@ -74,7 +74,7 @@ pub fn of_site(root: &Sysroot, site: &Site) -> Vec<Task> {
             open_mounts::publish(node.root, &node.identity()?.name)
         }),
         Task::new("key-rounds", key_rounds::ROUND_INTERVAL, |node| {
-            key_rounds::take_part(node.root, &node.site()?, &node.identity()?.name)
+            key_rounds::take_part(&node.load()?)
         })
         .only_if(storage.has_moosefs()),
         Task::with(

@@ -18,9 +18,9 @@ use cias_platform::cluster::members::is_cluster_configured;
 use cias_platform::cluster::{
     self, daemon, database, durability, ha_fencing, liveness, pvecm, stack,
 };
-use cias_site::{NodeIdentity, Site};
 use cias_state::agent::{self, AgentStateFile};
 use cias_state::journal;
+use cias_state::node::Node;
 use cias_state::runtime::WAITING_FOR_FILE;
 use cias_state::step::{EXPECTED_LONG_STEP_DURATION, Step, StepFinding};
 
@@ -45,32 +45,27 @@ type MulticastProbe = fn(&str, Ipv4Addr, Ipv4Addr) -> Result<ProbeOutcome>;
 type PrepareStorage = fn(&System) -> Result<()>;
 
 pub struct JoinClusterStep {
-    site: Site,
-    identity: NodeIdentity,
+    node: Node,
     probe: MulticastProbe,
     prepare_storage: PrepareStorage,
 }
 
 impl JoinClusterStep {
-    pub fn new(site: &Site, identity: &NodeIdentity, prepare: PrepareStorage) -> Self {
+    pub fn new(node: &Node, prepare: PrepareStorage) -> Self {
         Self {
-            site: site.clone(),
-            identity: identity.clone(),
+            node: node.clone(),
             probe: probe::probe,
             prepare_storage: prepare,
         }
     }
 
-    fn cluster_name(&self) -> &str {
-        &self.site.site.cluster_name
-    }
-
     /// Asks the Master to admit this node, and joins.
     fn join(&self, system: &System) -> Result<()> {
-        hosts::require_entry(&system.root, &self.identity.name, self.identity.address)?;
+        let Node { site, identity, .. } = &self.node;
+        hosts::require_entry(&system.root, &identity.name, identity.address)?;
 
         let facts =
-            ServerFacts::gather_with_rules(&system.root, system.runner, &self.site.network.ports);
+            ServerFacts::gather_with_rules(&system.root, system.runner, &site.network.ports);
         let hardware = facts.hardware_id();
         let state = journal::read(&system.root)?.unwrap_or_default();
         let machine = state
@@ -83,17 +78,17 @@ impl JoinClusterStep {
 
         let request = JoinRequest {
             version: PROTOCOL_VERSION,
-            site_tag: enrol::site_tag(&self.site.secrets.key)?,
+            site_tag: enrol::site_tag(&site.secrets.key)?,
             machine,
             hardware,
             pve_version: facts.hardware.pve_version.unwrap_or_default(),
-            address: self.identity.address,
-            name: self.identity.name.clone(),
+            address: identity.address,
+            name: identity.name.clone(),
             key: trust::ensure_root_key(system)?,
         };
 
-        let master = offering_master.unwrap_or(self.site.network.vip);
-        let session = JoinSession::open(system, &self.site, master)?;
+        let master = offering_master.unwrap_or(site.network.vip);
+        let session = JoinSession::open(system, site, master)?;
         let waiting_for_file = system.root.path(WAITING_FOR_FILE);
         let admission = session.request_admission(request, |reason| {
             let sentence = format!("the Master has this node wait: {reason}");
@@ -130,18 +125,18 @@ impl JoinClusterStep {
         welcome: &JoinWelcome,
         session_ended: CancelToken,
     ) -> Result<()> {
-        if welcome.cluster != self.cluster_name() {
+        if welcome.cluster != self.node.cluster_name() {
             return Err(ErrorClass::Refused.error(format!(
                 "the Master {} has the cluster {:?}, wanted {:?} (site.cluster_name): install this server from that cluster's media, \
                  or run `cias start-over` here once that cluster is gone for good",
                 welcome.master,
                 welcome.cluster,
-                self.cluster_name()
+                self.node.cluster_name()
             )));
         }
         let links = links::matching(
             system.runner,
-            self.identity.address,
+            self.node.identity.address,
             welcome.address,
             &welcome.links,
         )?;
@@ -155,7 +150,7 @@ impl JoinClusterStep {
 
         if let Some(group) = cluster::of(&system.root)
             .driver
-            .multicast_group(self.cluster_name())
+            .multicast_group(self.node.cluster_name())
         {
             self.require_multicast(welcome, group)?;
         }
@@ -180,7 +175,7 @@ impl JoinClusterStep {
         } else {
             Duration::ZERO
         };
-        if wait_for_members(system, self.cluster_name(), &others, timeout)? {
+        if wait_for_members(system, self.node.cluster_name(), &others, timeout)? {
             // Once the Master has confirmed the join, its quorum may depend on this node's return.
             return durability::sync_membership(&system.root);
         }
@@ -210,7 +205,8 @@ impl JoinClusterStep {
 
     /// Without multicast the join would wait for ever, and after it each node would be alone.
     fn require_multicast(&self, welcome: &JoinWelcome, group: Ipv4Addr) -> Result<()> {
-        let outcome = (self.probe)(&self.site.secrets.key, group, self.identity.address)?;
+        let Node { site, identity, .. } = &self.node;
+        let outcome = (self.probe)(&site.secrets.key, group, identity.address)?;
         log::debug!(
             "multicast probe: {} asked, {} answered",
             outcome.asked,
@@ -239,7 +235,7 @@ impl JoinClusterStep {
         }
 
         daemon::start(system)?;
-        if wait_for_members(system, self.cluster_name(), &[], QUORUM_TIMEOUT)? {
+        if wait_for_members(system, self.node.cluster_name(), &[], QUORUM_TIMEOUT)? {
             return Ok(());
         }
         self.join(system)
@@ -253,7 +249,7 @@ impl JoinClusterStep {
         let is_offered = || {
             ledger_store::read(root).is_ok_and(|ledger| {
                 ledger.entries().any(|entry| {
-                    entry.identity == self.identity && entry.state == LedgerState::Offered
+                    entry.identity == self.node.identity && entry.state == LedgerState::Offered
                 })
             })
         };
@@ -281,21 +277,22 @@ impl Step for JoinClusterStep {
     }
 
     fn check(&self, system: &System) -> Result<StepFinding> {
-        let todo = format!("join the cluster {}", self.cluster_name());
-        membership_steps::check(&system.root, self.cluster_name(), todo)
+        let todo = format!("join the cluster {}", self.node.cluster_name());
+        membership_steps::check(&system.root, self.node.cluster_name(), todo)
     }
 
     fn apply(&self, system: &System) -> Result<Vec<String>> {
-        match membership_steps::repair_and_read_state(system, self.cluster_name())? {
+        let cluster = self.node.cluster_name();
+        match membership_steps::repair_and_read_state(system, cluster)? {
             MembershipState::Standalone => self.join(system).map_err(make_retryable)?,
             MembershipState::HalfJoined => self.resume_join(system).map_err(make_retryable)?,
             MembershipState::NoQuorum => {
-                membership_steps::wait_for_quorum(system, self.cluster_name())?;
+                membership_steps::wait_for_quorum(system, cluster)?;
             }
             _ => {}
         }
         self.wait_for_confirmation(system)?;
-        membership_steps::finish_membership(system, self.cluster_name())?;
+        membership_steps::finish_membership(system, cluster)?;
         Ok(Vec::new())
     }
 }

@@ -37,7 +37,7 @@ const PACKAGE_QUERY: &str = "ssh -o BatchMode=yes -o ConnectTimeout=30 root@10.2
 fn step(node: &TestNode) -> Box<dyn Step> {
     Box::new(JoinClusterStep {
         probe: MULTICAST_PASSES,
-        ..JoinClusterStep::new(&node.site, &node.identity, |_| Ok(()))
+        ..JoinClusterStep::new(&node.context, |_| Ok(()))
     })
 }
 
@@ -127,7 +127,7 @@ fn the_master_hears_who_asks_and_the_joined_node_leaves_no_key_behind() {
     );
     assert_eq!(
         request.site_tag,
-        enrol::site_tag(&node.site.secrets.key).unwrap()
+        enrol::site_tag(&node.context.site.secrets.key).unwrap()
     );
     assert_eq!(received[1..], [NodeMessage::Joined]);
     assert!(!node.root().exists("/run/cias/join/key"));
@@ -190,7 +190,7 @@ fn without_multicast_nothing_is_begun_and_the_master_is_told() {
     let (commands, received) = with_master(node.commands(), vec![welcome("DLLL-CIAS")]);
     let step = JoinClusterStep {
         probe: MULTICAST_BLOCKED,
-        ..JoinClusterStep::new(&node.site, &node.identity, |_| Ok(()))
+        ..JoinClusterStep::new(&node.context, |_| Ok(()))
     };
     let error = node.run(&step, &commands).unwrap_err();
     assert_eq!(ErrorClass::of(&error), ErrorClass::TryLater);
@@ -347,7 +347,7 @@ fn after_an_interrupted_join_a_node_waits_for_the_masters_confirmation() {
         let entry = LedgerEntry {
             machine: MachineId([1; 16]),
             state,
-            identity: node.identity.clone(),
+            identity: node.context.identity.clone(),
             serial: None,
         };
         ledger_store::update(&node.root(), |ledger| ledger.insert(entry)).unwrap();
@@ -355,7 +355,7 @@ fn after_an_interrupted_join_a_node_waits_for_the_masters_confirmation() {
         node.cluster.start_daemon();
 
         let commands = node.commands();
-        let join = JoinClusterStep::new(&node.site, &node.identity, |_| Ok(()));
+        let join = JoinClusterStep::new(&node.context, |_| Ok(()));
         let waited = join.wait_for_confirmation(&commands.on(node.root()));
         assert_eq!(
             (waited.is_ok(), commands.time_slept()),
@@ -444,7 +444,7 @@ fn a_package_mismatch_is_recorded_and_prepared_for_before_the_node_joins() {
 
     let step = JoinClusterStep {
         probe: MULTICAST_PASSES,
-        ..JoinClusterStep::new(&node.site, &node.identity, prepare)
+        ..JoinClusterStep::new(&node.context, prepare)
     };
     node.run(&step, &with_master(commands, vec![welcome("DLLL-CIAS")]).0)
         .unwrap();
@@ -485,7 +485,7 @@ fn a_node_that_cannot_learn_the_masters_packages_waits_and_one_that_matches_drop
 fn step_without_multicast(node: &TestNode) -> Box<dyn Step> {
     Box::new(JoinClusterStep {
         probe: MULTICAST_BLOCKED,
-        ..JoinClusterStep::new(&node.site, &node.identity, |_| Ok(()))
+        ..JoinClusterStep::new(&node.context, |_| Ok(()))
     })
 }
 

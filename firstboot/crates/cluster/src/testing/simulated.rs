@@ -14,7 +14,7 @@ use cias_platform::cluster::ClusterStack;
 use cias_platform::cluster::testing::corosync_conf;
 use cias_platform::programs::{Fake, Pve9Fake};
 use cias_site::testing::example_site;
-use cias_site::{NodeIdentity, Site};
+use cias_state::node::Node;
 use cias_state::step::Step;
 use cias_state::testing::run_step_to_completion;
 
@@ -212,8 +212,7 @@ impl SimulatedCluster {
 pub(crate) struct TestNode {
     tree: Tree,
     pub(crate) cluster: SimulatedCluster,
-    pub(crate) site: Site,
-    pub(crate) identity: NodeIdentity,
+    pub(crate) context: Node,
 }
 
 impl TestNode {
@@ -239,16 +238,11 @@ impl TestNode {
             ends_early: Arc::default(),
         };
         world.boot();
-        let identity = NodeIdentity {
-            address: [10, 254, 1, 1].into(),
-            name: "me".into(),
-            fqdn: "me.example.com".into(),
-        };
+        let node = Node::example(example_site()).named("me", [10, 254, 1, 1]);
         Self {
+            context: node.on(tree.root()),
             tree,
             cluster: world,
-            site: example_site(),
-            identity,
         }
     }
 

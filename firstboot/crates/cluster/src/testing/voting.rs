@@ -1,6 +1,7 @@
-//! Fixtures for tests that need the view of an election daemon.
+//! Fixtures for tests that need an election daemon's node or view.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use cias_election::founder::MachineId;
 use cias_election::master::self_fencing::FencingState;
@@ -9,8 +10,25 @@ use cias_election::master::voter_set::VoterSet;
 use cias_election::master::voters::VoteWeights;
 use cias_election::master::wire::PeerStatus;
 use cias_host::clock;
+use cias_host::system::Sysroot;
+use cias_site::testing::example_site;
+use cias_state::node::Node;
 
+use crate::voting::node::VotingNode;
 use crate::voting::view::ElectorView;
+
+impl VotingNode {
+    /// The node `a`, which has founded the example's site.
+    pub fn example(root: Sysroot) -> Self {
+        let node = Node::example(example_site()).named("a", [10, 254, 0, 1]);
+        Self {
+            node: node.on(root),
+            id: MachineId([0; 16]),
+            is_outdated: Arc::default(),
+            is_terminated: Arc::default(),
+        }
+    }
+}
 
 /// The current view of a cluster's only voter, which is in `phase` and in term 2.
 pub fn single_voter_view(phase: ElectorPhase) -> ElectorView {

@@ -48,7 +48,6 @@ use cias_host::{clock, files};
 use cias_notify::{Event, alerts};
 use cias_platform::capabilities;
 use cias_state::repeated_error::RepeatedError;
-use cias_state::shared_storage::SharedStorage;
 use cias_storage::moosefs::daemon::{MfsDaemon, services_were_stopped};
 use cias_storage::moosefs::dialect::Dialect;
 use cias_storage::moosefs::log_index::LogIndex;
@@ -99,7 +98,7 @@ struct PendingTimeline {
 /// Runs the daemon until its program or the site file is replaced.
 pub fn run(root: &Sysroot) -> Result<()> {
     daemon::run(root, "steward", |node| {
-        let dialect = if SharedStorage::of(root, &node.site).has_moosefs() {
+        let dialect = if node.storage().has_moosefs() {
             Some(detect::installed_dialect(root)?.context("MooseFS is not installed")?)
         } else {
             None

@@ -121,7 +121,7 @@ fn send_metadata(channel: &mut RpcChannel, metadata: LocalMetadata) -> Result<()
 }
 
 fn set_manual_priority(manager: &FailoverManager, is_manual: bool) -> Result<()> {
-    let keepalived = ConfigureKeepalived::new(&manager.node.site, &manager.node.identity);
+    let keepalived = ConfigureKeepalived::new(&manager.node);
     let before = ElectorView::read_last(&manager.node.root);
     let changed = manager.with_log(|system| keepalived.set_manual(system, is_manual));
 

@@ -17,6 +17,7 @@ use cias_platform::guests::{GuestKind, local};
 use cias_platform::pmxcfs;
 use cias_platform::pmxcfs::cias::HA_RESOURCES_DIR;
 use cias_site::Site;
+use cias_state::node::Node;
 use cias_storage::backup::stop_mode::StopModeJobs;
 use nix::fcntl::Flock;
 
@@ -167,9 +168,9 @@ pub fn lock(root: &Sysroot) -> Result<Flock<File>> {
 /// Migrations share this lock, so that several can run at once.
 pub(crate) const LOCK_FILE: &str = "/run/cias/ha-resources.lock";
 
-/// Adds and removes the resources for the guests of the node `own_name`. Needs quorum.
-pub fn update(system: &System, site: &Site, own_name: &str) -> Result<()> {
-    let root = &system.root;
+/// Adds and removes the resources for this node's guests. Needs quorum.
+pub fn update(system: &System, node: &Node) -> Result<()> {
+    let (root, site, own_name) = (&system.root, &node.site, &node.identity.name);
     let _lock = lock(root)?;
     let gateway = gateway::recorded_vm(root, site)?;
     let votes = conf::read_shared(root)?.total_votes();
@@ -434,14 +435,17 @@ mod tests {
         tree
     }
 
+    fn n1() -> Node {
+        Node::example(cias_site::testing::example_site()).named("n1", [10, 254, 0, 1])
+    }
+
     fn commands_in_cluster_of(nodes: u32, resources: &str) -> Vec<String> {
         commands_of_two_updates(&node_in_cluster_of(nodes, resources), &Pve9Fake::default())
     }
 
     fn commands_of_two_updates(tree: &Tree, fake: &Pve9Fake) -> Vec<String> {
-        let site = cias_site::testing::example_site();
         for _ in 0..2 {
-            update(&fake.on(tree.root()), &site, "n1").unwrap();
+            update(&fake.on(tree.root()), &n1()).unwrap();
         }
         fake.lines()
     }
@@ -622,11 +626,10 @@ mod tests {
         ] {
             let tree = node_in_cluster_of(3, "");
             let fake = Pve9Fake::default();
-            let site = cias_site::testing::example_site();
             for version in versions {
                 let file = tree.root().path("/etc/pve/nodes/n1/lxc/110.conf");
                 put(&file, format!("onboot: 1\n{version}\n"));
-                update(&fake.on(tree.root()), &site, "n1").unwrap();
+                update(&fake.on(tree.root()), &n1()).unwrap();
             }
             assert_eq!(fake.lines().len(), additions, "{versions:?}");
         }

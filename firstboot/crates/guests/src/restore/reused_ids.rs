@@ -19,7 +19,7 @@ use cias_platform::guests::volume::Storages;
 use cias_platform::json_file::{JsonFile, Lenient};
 use cias_platform::pmxcfs;
 use cias_platform::storage::{self, Storage};
-use cias_state::journal;
+use cias_state::node::Node;
 use cias_storage::backup::archive_names::{self, KEPT_INFIX};
 
 use super::archive;
@@ -84,8 +84,8 @@ impl ReusedIdWatcher {
         if !pmxcfs::claims_writable(root) {
             return Ok(());
         }
-        let gateway = cias_site::installed::load(root)?.gateway_vm();
-        self.check_node(system, &journal::read_identity(root)?.name, gateway)
+        let node = Node::load(root)?;
+        self.check_node(system, &node.identity.name, node.site.gateway_vm())
     }
 
     fn check_node(&mut self, system: &System, node: &str, gateway: Option<u32>) -> Result<()> {

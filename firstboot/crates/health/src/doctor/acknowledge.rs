@@ -3,6 +3,7 @@
 use anyhow::Result;
 use cias_host::outcome::ErrorClass;
 use cias_host::system::Sysroot;
+use cias_state::journal;
 use cias_status_page::problem::{Problem, STALE_PROBLEM};
 use cias_status_page::promises::PromiseState;
 
@@ -21,7 +22,7 @@ pub fn acknowledge(root: &Sysroot, id: &str) -> Result<String> {
         problems.extend(tracked.view);
         // Only a node's page knows whether its data are stale.
         let stale = Problem::new(PromiseState::Warning, STALE_PROBLEM, "");
-        for node in known_nodes(root)? {
+        for node in known_nodes(root, &journal::read_identity(root)?) {
             problems.push(stale.clone().on(&node.name));
         }
         problems.retain(|it| it.state.needs_attention());

@@ -16,6 +16,7 @@ use cias_host::{clock, quote, text, wait};
 use cias_platform::cluster::database::MembershipFiles;
 use cias_platform::command;
 use cias_site::{Site, installed};
+use cias_state::node::Node;
 use cias_state::{journal, pause};
 use cias_status_page::problem::{FindingKind, Fix, Problem};
 use cias_status_page::promises::PromiseState;
@@ -47,14 +48,13 @@ fn handle_request(system: &System, request: &DoctorRequest) -> Result<Value> {
             facts_only,
             ..
         } => {
-            let root = &system.root;
-            let site = installed::load(root)?;
+            let node = Node::load(&system.root)?;
             let extent = match (facts_only, tries_multicast) {
                 (true, _) => Extent::Facts,
                 (false, false) => Extent::Probes,
                 (false, true) => Extent::ProbesAndMulticast,
             };
-            to_value(NodeReport::examine_this_node(root, &site, *pace, extent)?)
+            to_value(NodeReport::examine_this_node(&node, *pace, extent)?)
         }
         DoctorRequest::Fix(fix) => {
             to_value(fix::apply(fix, system, &installed::load(&system.root)?)?)
@@ -114,18 +114,19 @@ pub fn serve_request(root: &Sysroot) -> Result<()> {
 /// Examines the cluster on behalf of the agent, which acts on the result. Multicast is not
 /// tested, because a join at that moment needs the same port.
 pub fn examine(root: &Sysroot, site: &Site) -> Result<Vec<Problem>> {
-    Ok(examination::examine(root, site, Pace::Patient, Extent::Probes, None)?.findings)
+    let node = examination::read_node(root, site.clone())?;
+    Ok(examination::examine(&node, Pace::Patient, Extent::Probes, None)?.findings)
 }
 
 /// As [`examine`], with what is pending or acknowledged set apart.
-pub fn diagnose(root: &Sysroot, site: &Site) -> Result<Diagnosis> {
-    examine_at_pace(root, site, Pace::Patient, Extent::Probes)
+pub fn diagnose(node: &Node) -> Result<Diagnosis> {
+    examine_at_pace(node, Pace::Patient, Extent::Probes)
 }
 
-fn examine_at_pace(root: &Sysroot, site: &Site, pace: Pace, extent: Extent) -> Result<Diagnosis> {
-    let Examination { nodes, findings } = examination::examine(root, site, pace, extent, None)?;
+fn examine_at_pace(node: &Node, pace: Pace, extent: Extent) -> Result<Diagnosis> {
+    let Examination { nodes, findings } = examination::examine(node, pace, extent, None)?;
     let mut diagnosis = Diagnosis::default();
-    diagnosis.add(root, pace, findings);
+    diagnosis.add(&node.root, pace, findings);
 
     for node in nodes.into_iter().filter(|node| !node.peer.in_maintenance) {
         let Ok(report) = node.report else { continue };
@@ -254,21 +255,17 @@ pub fn run(root: &Sysroot, should_fix: bool, is_patient: bool) -> Result<Diagnos
     command::logged(root, "cias doctor", OPERATIONS_LOG, |system| {
         // A node that has left, or is being rebuilt, says so even if its site file is broken.
         pause::ensure_not_paused(root)?;
-        let site = installed::load(root)?;
+        let node = examination::read_node(root, installed::load(root)?)?;
 
-        let mut diagnosis = examine_at_pace(root, &site, pace, Extent::ProbesAndMulticast)?;
+        let mut diagnosis = examine_at_pace(&node, pace, Extent::ProbesAndMulticast)?;
         diagnosis.notes.extend(notes::collect(root, pace));
         if should_fix {
-            fix_all(system, &site, pace, &mut diagnosis)?;
+            fix_all(system, &node, pace, &mut diagnosis)?;
         }
 
-        let node = ProbedNode {
-            pace,
-            ..ProbedNode::read(root, site.into())?
-        };
+        let node = ProbedNode::read(root, node.site, pace)?;
         let deadline = Instant::now() + pace.response_timeout();
-        if let Some(access) =
-            ProbeRun::start(root, &node, &STORAGE_ACCESS_PROBE).finish(&node, deadline)
+        if let Some(access) = ProbeRun::start(&node, &STORAGE_ACCESS_PROBE).finish(&node, deadline)
         {
             diagnosis.add(root, pace, access.problems);
         }
@@ -278,8 +275,7 @@ pub fn run(root: &Sysroot, should_fix: bool, is_patient: bool) -> Result<Diagnos
 
 /// Tries each fix once. The cluster is examined again after each, because it may change what is
 /// found.
-fn fix_all(system: &System, site: &Site, pace: Pace, diagnosis: &mut Diagnosis) -> Result<()> {
-    let root = &system.root;
+fn fix_all(system: &System, node: &Node, pace: Pace, diagnosis: &mut Diagnosis) -> Result<()> {
     let mut tried = Vec::new();
     loop {
         let untried = diagnosis.findings.iter().find_map(|finding| {
@@ -289,13 +285,14 @@ fn fix_all(system: &System, site: &Site, pace: Pace, diagnosis: &mut Diagnosis) 
         let Some((message, next)) = untried else {
             return Ok(());
         };
-        let (node, fix) = &next;
-        let description = format!("{node}: {}", fix::describe(fix));
-        log::info!("{node}: {message}");
+        let (name, fix) = &next;
+        let description = format!("{name}: {}", fix::describe(fix));
+        log::info!("{name}: {message}");
         log::info!("{description}");
 
         let mut catch_up = Duration::ZERO;
-        for peer in known_nodes(root)?.iter().filter(|peer| peer.name == *node) {
+        let peers = known_nodes(&node.root, &node.identity);
+        for peer in peers.iter().filter(|peer| peer.name == *name) {
             match request_fix(system, peer, fix) {
                 Ok(()) => {
                     diagnosis.fixed.push(description.clone());
@@ -308,7 +305,7 @@ fn fix_all(system: &System, site: &Site, pace: Pace, diagnosis: &mut Diagnosis) 
         let before = std::mem::take(&mut diagnosis.findings);
         let fixed_at = clock::monotonic();
         loop {
-            let after = examine_at_pace(root, site, pace, Extent::ProbesAndMulticast)?;
+            let after = examine_at_pace(node, pace, Extent::ProbesAndMulticast)?;
             diagnosis.findings = after.findings;
             diagnosis.pending = after.pending;
             if !may_be_catching_up(&next, &before, &diagnosis.findings)

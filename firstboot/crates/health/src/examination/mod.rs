@@ -15,7 +15,8 @@ use cias_cluster::remote;
 use cias_cluster::voting::view::{ElectorView, FailoverReport};
 use cias_host::parallel;
 use cias_host::system::{Sysroot, System};
-use cias_site::Site;
+use cias_site::{NodeIdentity, Site};
+use cias_state::node::Node;
 use cias_state::slow_step::WaitRecord;
 use cias_state::{journal, pause};
 use cias_status_page::problem::{FindingKind, Fix, Problem, UNREACHABLE_PROBLEM};
@@ -58,45 +59,48 @@ pub(crate) struct Examination {
 }
 
 /// All nodes of the cluster. A node whose join was never complete knows only itself.
-pub(crate) fn known_nodes(root: &Sysroot) -> Result<Vec<ClusterPeer>> {
-    let identity = journal::read_identity(root)?;
+pub(crate) fn known_nodes(root: &Sysroot, identity: &NodeIdentity) -> Vec<ClusterPeer> {
     let all = peers::all_or_warn(root);
-    Ok(if all.is_empty() {
+    if all.is_empty() {
         vec![ClusterPeer {
-            name: identity.name,
+            name: identity.name.clone(),
             address: identity.address,
             keys: None,
             in_maintenance: false,
         }]
     } else {
         all
-    })
+    }
 }
 
-pub(crate) fn examine(
-    root: &Sysroot,
-    site: &Site,
-    pace: Pace,
-    extent: Extent,
-    examiner: Option<String>,
-) -> Result<Examination> {
-    pause::ensure_not_paused(root)?;
-    // The Master examines every few minutes, and those commands do not belong in the log.
-    let runner = cias_platform::programs::quiet_runner();
-    let system = &System::new(root.clone(), &runner);
-    // A server without an identity cannot be examined, but it may know what it waits for.
-    let me =
+/// A server without an identity cannot be examined, but it may know what it waits for.
+pub(crate) fn read_node(root: &Sysroot, site: Site) -> Result<Node> {
+    let identity =
         journal::read_identity(root).map_err(|error| match WaitRecord::read(root).overdue {
             Some(sentence) => error.context(sentence),
             None => error,
         })?;
+    Ok(Node::new(root, site, identity))
+}
+
+pub(crate) fn examine(
+    node: &Node,
+    pace: Pace,
+    extent: Extent,
+    examiner: Option<String>,
+) -> Result<Examination> {
+    let (root, me) = (&node.root, &node.identity);
+    pause::ensure_not_paused(root)?;
+    // The Master examines every few minutes, and those commands do not belong in the log.
+    let runner = cias_platform::programs::quiet_runner();
+    let system = &System::new(root.clone(), &runner);
 
     let mut responder = None;
     let stack = cias_platform::cluster::of(root);
     if extent == Extent::ProbesAndMulticast
-        && let Some(group) = stack.driver.multicast_group(&site.site.cluster_name)
+        && let Some(group) = stack.driver.multicast_group(node.cluster_name())
     {
-        match ProbeResponder::start(&site.secrets.key, group, me.address) {
+        match ProbeResponder::start(&node.site.secrets.key, group, me.address) {
             Ok(started) => responder = Some(started),
             Err(error) => log::debug!("multicast is not tested: {error:#}"),
         }
@@ -110,9 +114,9 @@ pub(crate) fn examine(
         facts_only,
         examiner,
     };
-    let nodes = parallel::parallel_map(&known_nodes(root)?, 128, |peer| {
+    let nodes = parallel::parallel_map(&known_nodes(root, me), 128, |peer| {
         let report = if peer.name == me.name {
-            NodeReport::examine_this_node(root, site, pace, own_extent)
+            NodeReport::examine_this_node(node, pace, own_extent)
         } else {
             remote::call(system, peer, "consult", &request, pace.report_timeout())
         };

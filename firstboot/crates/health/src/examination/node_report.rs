@@ -15,7 +15,7 @@ use cias_platform::cluster::members::Members;
 use cias_platform::cluster::{self, daemon};
 use cias_platform::pmxcfs;
 use cias_platform::programs::quiet_runner;
-use cias_site::Site;
+use cias_state::node::Node;
 use cias_state::pause::REBUILDING_MARKER;
 use cias_status_page::problem::{FindingKind, Problem};
 use cias_status_page::promises::{ProbeResult, PromiseState, problems_in};
@@ -102,9 +102,9 @@ pub(crate) struct ProbeRun {
 }
 
 impl ProbeRun {
-    pub(crate) fn start(root: &Sysroot, node: &ProbedNode, probe: &'static Probe) -> Self {
+    pub(crate) fn start(node: &ProbedNode, probe: &'static Probe) -> Self {
         let (sender, outcome) = channel();
-        let root = root.clone();
+        let root = node.root.clone();
         let node = node.clone();
         std::thread::spawn(move || {
             let _muted = logging::mute();
@@ -159,27 +159,20 @@ fn with_tracked_problems(root: &Sysroot, me: &str, mut results: Vec<ProbeResult>
 }
 
 impl NodeReport {
-    pub(crate) fn examine_this_node(
-        root: &Sysroot,
-        site: &Site,
-        pace: Pace,
-        extent: Extent,
-    ) -> Result<Self> {
+    pub(crate) fn examine_this_node(node: &Node, pace: Pace, extent: Extent) -> Result<Self> {
+        let root = &node.root;
         let _muted = logging::mute();
         let runner = quiet_runner();
         let system = &System::new(root.clone(), &runner);
         let deadline = Instant::now() + pace.checks_timeout();
-        let node = ProbedNode {
-            pace,
-            ..ProbedNode::read(root, site.clone().into())?
-        };
+        let node = ProbedNode::read(root, node.site.clone(), pace)?;
         let me = &node.identity.name;
 
         let (with_quorum, at_once): (Vec<_>, Vec<_>) = PROBES
             .iter()
             .filter(|probe| extent.includes(probe))
             .partition(|probe| probe.needs_quorum);
-        let start = |probe| ProbeRun::start(root, &node, probe);
+        let start = |probe| ProbeRun::start(&node, probe);
         let mut running: Vec<_> = at_once.into_iter().map(start).collect();
 
         let guests = RunningGuests::read(root);
@@ -226,7 +219,7 @@ impl NodeReport {
             rebuilder: root.read_trimmed(REBUILDING_MARKER),
             time: read_clock(system)?,
             guests,
-            site: SiteChecksums::of(site)?,
+            site: SiteChecksums::of(&node.site)?,
             pmxcfs,
             false_quorum,
             has_corosync_ended,

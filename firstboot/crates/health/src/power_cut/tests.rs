@@ -59,7 +59,9 @@ impl TestSite {
     fn mails_at(&mut self, now: u64) -> String {
         let fake = Fake::default();
         let system = fake.on(self.tree.root());
-        self.watcher.poll(&system, &example_node(), now).unwrap();
+        let mut node = example_node();
+        node.node.root = self.tree.root();
+        self.watcher.poll(&system, &node, now).unwrap();
 
         let mut text = String::new();
         for name in system.root.list_dir(EVENT_SPOOL_DIR) {

@@ -552,7 +552,7 @@ mod tests {
         let probe = PROBES.iter().find(|it| it.name == "backups").unwrap();
         let run_on = |name: &str, archives: &str| {
             let mut node = example_node();
-            node.identity.name = name.to_owned();
+            node.node.identity.name = name.to_owned();
             let fake = Fake::default()
                 .prints("date", "2026-01-16T04:00:00Z\n")
                 .prints("ls", archives);

@@ -14,7 +14,6 @@ use cias_host::wait::Wait;
 use cias_platform::ceph::{self, CephDaemons, CephStatus, CrushMap, OsdMap};
 use cias_platform::cluster::members::Members;
 use cias_platform::{capabilities, pmxcfs};
-use cias_state::shared_storage::SharedStorage;
 use cias_status_page::problem::CEPH_SETUP_PROBLEM;
 use cias_status_page::promises::{HealthReading, Problem, Promise, PromiseState};
 use cias_status_page::readings::{Published, Reading};
@@ -72,7 +71,7 @@ struct CephLayout {
 impl Check for CephHealth {
     fn run(&mut self, system: &System, node: &ProbedNode) -> Result<Outcome> {
         // Other probes report an unreadable `/etc/pve`, which says nothing new about Ceph's existence.
-        let is_of_site = SharedStorage::of(&system.root, &node.site).has_ceph();
+        let is_of_site = node.storage().has_ceph();
         self.is_set_up = ceph::is_set_up(&system.root).unwrap_or(self.is_set_up || is_of_site);
         if !self.is_set_up {
             *last_result() = CephResult::Unused;
@@ -190,7 +189,7 @@ fn raise_priority() {
 /// The other nodes ask only about writes, without which their own guests stand still.
 pub(super) fn check_writes(system: &System, node: &ProbedNode) -> Outcome {
     let root = &system.root;
-    let is_of_site = SharedStorage::of(root, &node.site).has_ceph();
+    let is_of_site = node.storage().has_ceph();
     let has_ceph = capabilities::of(root).manages_ceph
         && (is_of_site || ceph::is_linked(root))
         && ceph::is_set_up(root).unwrap_or(true);
@@ -297,7 +296,7 @@ fn no_answer(promise: Promise) -> Problem {
 
 /// Says what is missing while CIAS sets Ceph up.
 pub(super) fn check_setup(system: &System, node: &ProbedNode) -> Result<Outcome> {
-    if !SharedStorage::of(&system.root, &node.site).has_ceph() {
+    if !node.storage().has_ceph() {
         return Ok(None);
     }
     let problem = match SetupProgress::read(&system.root)? {

@@ -8,7 +8,7 @@ use anyhow::Result;
 use cias_cluster::peers;
 use cias_cluster::voting::view::ElectorView;
 use cias_host::clock;
-use cias_host::system::{Sysroot, System};
+use cias_host::system::System;
 use cias_state::agent;
 use cias_state::update::UpdateRecord;
 use cias_status_page::problem::{
@@ -52,8 +52,12 @@ pub(super) struct Comparison {
 
 impl Comparison {
     /// A new cluster that has only grown is in no failover.
-    fn may_compare_early(&self, root: &Sysroot) -> bool {
-        self.problems.is_empty() && !self.has_lost_node && agent::was_elected_in_this_boot(root)
+    fn may_compare_early(&self, node: &ProbedNode, view: Option<&ElectorView>) -> bool {
+        let is_first_master = node.is_master && view.is_none_or(|it| it.status.ballot.term <= 1);
+        is_first_master
+            && self.problems.is_empty()
+            && !self.has_lost_node
+            && agent::was_elected_in_this_boot(&node.root)
     }
 }
 
@@ -72,7 +76,7 @@ impl Check for Comparison {
 
         if clock::monotonic() >= self.due_at {
             let started_at = clock::monotonic();
-            self.problems = compare(root, node, &self.problems)?;
+            self.problems = compare(node, &self.problems)?;
             self.is_outdated = false;
             self.due_at = started_at
                 + if self.problems.is_empty() {
@@ -82,11 +86,10 @@ impl Check for Comparison {
                 };
             Reading::now(DoctorReading::default()).publish(root)?;
         }
-        let is_first_master = node.is_master && view.is_none_or(|it| it.status.ballot.term <= 1);
         // A joining node's problems may pass by themselves, so only a clean result counts early, and
         // the due comparison still follows.
-        if self.is_outdated && is_first_master && self.may_compare_early(root) {
-            self.is_outdated = !compare(root, node, &[]).is_ok_and(|found| found.is_empty());
+        if self.is_outdated && self.may_compare_early(node, view.as_ref()) {
+            self.is_outdated = !compare(node, &[]).is_ok_and(|found| found.is_empty());
         }
         if self.is_outdated {
             let message = "the nodes are compared in a moment";
@@ -135,13 +138,14 @@ impl Check for WithoutMaster {
     }
 }
 
-fn compare(root: &Sysroot, node: &ProbedNode, before: &[Problem]) -> Result<Vec<Problem>> {
+fn compare(node: &ProbedNode, before: &[Problem]) -> Result<Vec<Problem>> {
+    let root = &node.root;
     // While a node is setting up, its new problems stay pending, so no other node may rely on it.
     let examiner = (!node.is_master && !node.is_setting_up).then(|| node.identity.name.clone());
     let Examination {
         nodes,
         mut findings,
-    } = examination::examine(root, &node.site, node.pace, Extent::Facts, examiner)?;
+    } = examination::examine(node, node.pace, Extent::Facts, examiner)?;
     if !node.is_master {
         findings.retain(|it| it.node == node.identity.name || !has_other_examiner(it, &nodes));
     }
@@ -220,6 +224,8 @@ pub(crate) fn is_news(problem: &Problem, nodes: &[ExaminedNode]) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use cias_cluster::testing::voting::single_voter_view;
+    use cias_election::master::state::ElectorPhase;
     use cias_host::testing::Tree;
     use cias_site::HardwareId;
     use cias_state::agent::AgentState;
@@ -228,22 +234,33 @@ mod tests {
     use crate::probes::example_node;
 
     #[test]
-    fn only_a_new_cluster_that_has_lost_no_node_is_compared_early() {
+    fn only_the_first_master_of_a_new_cluster_that_has_lost_no_node_compares_early() {
         let tree = Tree::from_text("/proc/sys/kernel/random/\n");
         let root = tree.root();
         std::fs::write(root.path("/proc/sys/kernel/random/boot_id"), "now\n").unwrap();
+        let mut node = example_node();
+        node.node.root = tree.root();
         let mut comparison = Comparison::default();
         let mut state = AgentState::new(&HardwareId::default());
         for (boot, is_early) in [(None, false), (Some("past"), false), (Some("now"), true)] {
             state.election_boot_id = boot.map(str::to_owned);
             state.write(&root).unwrap();
-            assert_eq!(comparison.may_compare_early(&root), is_early, "{boot:?}");
+            let found = comparison.may_compare_early(&node, None);
+            assert_eq!(found, is_early, "{boot:?}");
+        }
+
+        let mut view = single_voter_view(ElectorPhase::Master);
+        for (is_master, term, is_early) in [(false, 1, false), (true, 2, false), (true, 1, true)] {
+            node.is_master = is_master;
+            view.status.ballot.term = term;
+            let found = comparison.may_compare_early(&node, Some(&view));
+            assert_eq!(found, is_early, "Master: {is_master}, term {term}");
         }
 
         comparison.heard.insert("gone".to_owned());
         let runner = cias_platform::programs::quiet_runner();
         let system = System::new(root.clone(), &runner);
-        comparison.run(&system, &example_node()).unwrap();
-        assert!(!comparison.may_compare_early(&root));
+        comparison.run(&system, &node).unwrap();
+        assert!(!comparison.may_compare_early(&node, None));
     }
 }

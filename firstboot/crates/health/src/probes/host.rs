@@ -74,7 +74,7 @@ pub(super) fn check_multicast(system: &System, node: &ProbedNode) -> Option<Prob
     let root = &system.root;
     let group = cluster::of(root)
         .driver
-        .multicast_group(&node.site.site.cluster_name)?;
+        .multicast_group(node.cluster_name())?;
 
     // The probe's port is taken while this node enrols another one, or runs a doctor itself.
     let Ok(outcome) = probe::probe_within(

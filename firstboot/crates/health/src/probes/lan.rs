@@ -148,8 +148,7 @@ mod tests {
     fn node_with(network_keys: &str) -> ProbedNode {
         let site = example_with(&format!("[network]\n{network_keys}"));
         ProbedNode {
-            identity: site.founder_identity(None),
-            site: site.into(),
+            node: cias_state::node::Node::example(site),
             is_setting_up: false,
             is_master: false,
             pace: Pace::Quick,
@@ -188,10 +187,8 @@ mod tests {
                 bond_mtu.to_string(),
             );
             put(&tree.root().path(pending), "");
-            let node = ProbedNode {
-                identity: identity(),
-                ..node_with(keys)
-            };
+            let mut node = node_with(keys);
+            node.node.identity = identity();
             let fake = Pve9Fake::default().fails(lost_pings, 1, "");
             let found = check_mtu(&fake.on(tree.root()), &node).unwrap();
 

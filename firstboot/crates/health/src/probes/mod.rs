@@ -45,15 +45,16 @@ mod updates;
 mod write;
 mod zfs;
 
+use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
 use cias_host::system::{Sysroot, System};
-use cias_site::{NodeIdentity, Site};
+use cias_site::Site;
 use cias_state::journal;
+use cias_state::node::Node;
 use cias_state::role::MasterRole;
-use cias_state::shared_storage::SharedStorage;
 use cias_status_page::problem::{
     CEPH_SETUP_PROBLEM, FindingKind, NO_MASTER_PROBLEM, NO_QUORUM_PROBLEM, RECOVERY_PROBLEM,
 };
@@ -273,7 +274,7 @@ pub(crate) enum InReport {
 /// How long a probe waits for what does not answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub(crate) enum Pace {
+pub enum Pace {
     /// The administrator wants the answer in five seconds.
     Quick,
     /// A fix or a mail follows, so a busy node must not be taken for a broken one.
@@ -439,29 +440,37 @@ fn kind_of(promise: Promise, problem: &Problem) -> FindingKind {
     }
 }
 
-/// What every probe knows about this node.
+/// This node, with what a round of probes must agree on.
 #[derive(Clone)]
 pub struct ProbedNode {
-    pub(crate) site: Arc<Site>,
-    pub(crate) identity: NodeIdentity,
+    pub(crate) node: Node,
+    /// What [`Node::is_master`] said when the round began.
     pub is_master: bool,
     /// The node's steps have neither ended nor failed.
     pub(crate) is_setting_up: bool,
     pub(crate) pace: Pace,
 }
 
+impl Deref for ProbedNode {
+    type Target = Node;
+
+    fn deref(&self) -> &Node {
+        &self.node
+    }
+}
+
 impl ProbedNode {
-    pub fn read(root: &Sysroot, site: Arc<Site>) -> Result<Self> {
+    pub fn read(root: &Sysroot, site: Arc<Site>, pace: Pace) -> Result<Self> {
         let journal = journal::read(root)?.unwrap_or_default();
         let state = NodeStatus::from_journal(&journal, false).state;
+        let identity = journal
+            .identity
+            .map_or_else(|| journal::read_identity(root), Ok)?;
         Ok(Self {
-            site,
-            pace: Pace::Patient,
+            node: Node::new(root, site, identity),
+            pace,
             is_master: MasterRole::of(root, journal.role).is_master(),
             is_setting_up: !matches!(state, OverallState::Done | OverallState::Failed),
-            identity: journal
-                .identity
-                .map_or_else(|| journal::read_identity(root), Ok)?,
         })
     }
 
@@ -483,7 +492,7 @@ impl CachedMetadataClient {
         query: impl FnOnce(&MetadataClient) -> Result<T>,
     ) -> Result<Option<T>> {
         let site = &node.site;
-        if !SharedStorage::of(root, site).has_moosefs() {
+        if !node.storage().has_moosefs() {
             return Ok(None);
         }
         let server = match self.0.take() {
@@ -527,13 +536,9 @@ fn summary(outcome: impl IntoOutcome) -> String {
 
 #[cfg(test)]
 pub(crate) fn example_node() -> ProbedNode {
+    let node = Node::example(cias_site::testing::example_site());
     ProbedNode {
-        site: Arc::new(cias_site::testing::example_site()),
-        identity: NodeIdentity {
-            name: "a".to_owned(),
-            fqdn: "a.example.com".to_owned(),
-            address: std::net::Ipv4Addr::LOCALHOST,
-        },
+        node: node.named("a", std::net::Ipv4Addr::LOCALHOST),
         is_master: true,
         is_setting_up: false,
         pace: Pace::Patient,

@@ -199,8 +199,7 @@ mod tests {
     fn each_fault_is_told_from_the_others() {
         let tree = two_nodes(1);
         let node = ProbedNode {
-            site: site("mtu = 9000").into(),
-            identity: identity(),
+            node: cias_state::node::Node::new(&tree.root(), site("mtu = 9000"), identity()),
             is_master: false,
             ..super::super::example_node()
         };

@@ -83,10 +83,8 @@ mod tests {
             corosync_conf(&["a", "b"]) + device,
         );
         let problems = |site: &str, flags: &str| {
-            let node = ProbedNode {
-                site: example_with(site).into(),
-                ..example_node()
-            };
+            let mut node = example_node();
+            node.node.site = example_with(site).into();
             let status = format!("Membership information\n1 1 A,V,NMW a (local)\n2 1 {flags} b\n");
             let fake = Pve9Fake::default().prints("corosync-quorumtool -s", &status);
             check(&fake.on(tree.root()), &node).unwrap()

@@ -8,7 +8,6 @@ use cias_host::wait::within;
 use cias_host::{mounts, parallel};
 use cias_platform::storage::MOOSEFS_MOUNT_POINT;
 use cias_state::role::is_voting;
-use cias_state::shared_storage::SharedStorage;
 use cias_status_page::format::count_of;
 use cias_status_page::problem::{FindingKind, Fix, Problem};
 use cias_status_page::promises::PromiseState;
@@ -92,7 +91,7 @@ pub(super) fn check_moosefs_mount(system: &System, node: &ProbedNode) -> Result<
 /// elector knows.
 pub(super) fn check_metalogger(system: &System, node: &ProbedNode) -> Result<Option<Problem>> {
     let root = &system.root;
-    if !SharedStorage::of(root, &node.site).has_moosefs() {
+    if !node.storage().has_moosefs() {
         return Ok(None);
     }
     let Some(view) = ElectorView::read_fresh(root).filter(|view| view.leader().is_some()) else {
@@ -217,8 +216,7 @@ mod tests {
         );
         let site = cias_site::testing::example_site();
         let node = ProbedNode {
-            identity: site.founder_identity(None),
-            site: site.into(),
+            node: cias_state::node::Node::example(site).on(tree.root()),
             is_setting_up: false,
             is_master: true,
             pace: Pace::Quick,

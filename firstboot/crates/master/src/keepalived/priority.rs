@@ -13,19 +13,20 @@ use std::ops::RangeInclusive;
 use anyhow::Result;
 use cias_election::founder::ledger::IdentityPool;
 use cias_machine::facts::minimum;
-use cias_site::{HardwareId, NodeIdentity, Site};
+use cias_site::{HardwareId, Site};
+use cias_state::node::Node;
 
-/// The priority of the server with this `hardware` and `identity`. With 0 it takes no part in VRRP.
+/// The priority of the `node` with this `hardware`. With 0 it takes no part in VRRP.
 ///
 /// `missing_hardware` lists the minimum requirements that the server fails, and is called only if
 /// they matter. A server that is pinned as the founder may be Master with any hardware.
 pub(crate) fn vrrp_priority(
-    site: &Site,
+    node: &Node,
     hardware: &HardwareId,
-    identity: &NodeIdentity,
     own_priority: Option<u8>,
     missing_hardware: impl FnOnce() -> Result<Vec<String>>,
 ) -> Result<u8> {
+    let site = &node.site;
     if let Some(explicit) = site
         .matching_entry(hardware)?
         .and_then(|machine| machine.priority)
@@ -39,7 +40,7 @@ pub(crate) fn vrrp_priority(
         None if site.is_founder(hardware) => minimum::automatic_priorities(&site.role, 0),
         None => minimum::automatic_priorities(&site.role, missing_hardware()?.len()),
     };
-    Ok(spread_priority(site, identity.address, range))
+    Ok(spread_priority(site, node.identity.address, range))
 }
 
 /// A priority in `range` for `address`. The numbers repeat if there are more addresses.
@@ -90,15 +91,10 @@ mod tests {
     use super::*;
 
     fn priority_of(more: &str, serial: &str, address: [u8; 4], is_weak: bool) -> u8 {
-        let site = example_with(more);
+        let node = Node::example(example_with(more)).named("n", address);
         let hardware = HardwareId {
             macs: Vec::new(),
             serial: Some(serial.into()),
-        };
-        let identity = NodeIdentity {
-            address: address.into(),
-            name: "n".into(),
-            fqdn: "n.example.com".into(),
         };
         let missing_hardware = || {
             Ok(if is_weak {
@@ -107,7 +103,7 @@ mod tests {
                 Vec::new()
             })
         };
-        vrrp_priority(&site, &hardware, &identity, None, missing_hardware).unwrap()
+        vrrp_priority(&node, &hardware, None, missing_hardware).unwrap()
     }
 
     #[test]

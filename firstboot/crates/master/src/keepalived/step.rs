@@ -12,7 +12,7 @@ use cias_host::system::{Sysroot, System};
 use cias_machine::eligibility::{OWN_PRIORITY_FILE, read_own_priority, valid_own_priority};
 use cias_machine::facts::{ServerFacts, minimum};
 use cias_platform::{capabilities, init};
-use cias_site::{NodeIdentity, Site};
+use cias_state::node::Node;
 use cias_state::role::MasterRole;
 use cias_state::step::{Step, StepFinding};
 use cias_state::{owned_file, runtime};
@@ -43,8 +43,7 @@ pub const MANUAL_SWITCH_MARKER: &str = "/var/lib/cias/switched";
 pub const SUCCESSION_MARKER: &str = "/run/cias/succeeding";
 
 pub struct ConfigureKeepalived {
-    site: Site,
-    identity: NodeIdentity,
+    node: Node,
 }
 
 /// What the runlevel links say about keepalived's init script.
@@ -205,11 +204,8 @@ fn plan_actions(root: &Sysroot, current: &CurrentSetup, wanted: Option<&str>) ->
 }
 
 impl ConfigureKeepalived {
-    pub fn new(site: &Site, identity: &NodeIdentity) -> Self {
-        Self {
-            site: site.clone(),
-            identity: identity.clone(),
-        }
+    pub fn new(node: &Node) -> Self {
+        Self { node: node.clone() }
     }
 
     /// Makes this node preempt any other, or gives it its normal priority back.
@@ -241,8 +237,8 @@ impl ConfigureKeepalived {
     fn render_config(&self, root: &Sysroot, mode: VrrpMode) -> Result<String> {
         conf::render_config(
             cias_platform::keepalived::has_script_security(root),
-            &self.site,
-            &self.identity.name,
+            &self.node.site,
+            &self.node.identity.name,
             mode,
             hidden_vip::wanted_interface(root),
             SCRIPT_PROGRAM,
@@ -258,13 +254,12 @@ impl ConfigureKeepalived {
             return Ok(Some(self.render_config(&system.root, VrrpMode::Manual)?));
         }
 
-        let facts =
-            ServerFacts::gather_with_rules(&system.root, system.runner, &self.site.network.ports);
+        let ports = &self.node.site.network.ports;
+        let facts = ServerFacts::gather_with_rules(&system.root, system.runner, ports);
         let missing_hardware = || minimum::check_server(&system.root, &facts.hardware);
         let priority = vrrp_priority(
-            &self.site,
+            &self.node,
             &facts.hardware_id(),
-            &self.identity,
             valid_own_priority(&system.root),
             missing_hardware,
         )?;
@@ -314,7 +309,7 @@ impl ConfigureKeepalived {
     }
 
     fn check_keepalived(&self, system: &System) -> Result<StepFinding> {
-        let vip = self.site.network.vip;
+        let vip = self.node.site.network.vip;
         if !system.root.exists(KEEPALIVED_PROGRAM) {
             // The package comparison has warned already, and knows whether the cluster has
             // keepalived.

@@ -1,6 +1,7 @@
 //! The node on which an operation runs, and what all operations have in common.
 
 use std::fs::File;
+use std::ops::Deref;
 use std::os::unix::fs::MetadataExt;
 use std::time::Duration;
 
@@ -19,15 +20,13 @@ use cias_host::system::{Sysroot, System};
 use cias_host::wait::Wait;
 use cias_host::{clock, logging, text};
 use cias_master::{ActionOutcome, bring_up};
-use cias_notify::Event;
 use cias_notify::event::EventKind;
 use cias_platform::cluster::liveness;
 use cias_platform::cluster::members::Members;
 use cias_site::installed::SITE_FILE;
-use cias_site::{NodeIdentity, Site};
+use cias_state::node::Node;
 use cias_state::pause;
-use cias_state::role::{MasterRole, is_voting};
-use cias_state::shared_storage::SharedStorage;
+use cias_state::role::is_voting;
 use cias_storage::moosefs::chunks::MetadataClient;
 use nix::fcntl::Flock;
 use nix::unistd::Pid;
@@ -87,17 +86,25 @@ pub(crate) fn confirm(
     Ok(true)
 }
 
-/// The node on which this process runs.
+/// This node, with the command that this process carries out on it.
 pub struct LocalNode<'a> {
+    pub(crate) node: Node,
     pub(crate) system: &'a System<'a>,
+    /// Short for `&self.system.root`.
     pub(crate) root: &'a Sysroot,
-    pub(crate) site: Site,
-    pub(crate) identity: NodeIdentity,
-    /// The command that this process carries out, such as `cias site apply`.
+    /// Such as `cias site apply`.
     pub(crate) command_line: &'a str,
     /// Answers a request to this very node. A function pointer, because the handlers depend on this
     /// module.
     pub(crate) handle_request: fn(&LocalNode, AnyRequest) -> Result<Value>,
+}
+
+impl Deref for LocalNode<'_> {
+    type Target = Node;
+
+    fn deref(&self) -> &Node {
+        &self.node
+    }
 }
 
 impl LocalNode<'_> {
@@ -116,16 +123,8 @@ impl LocalNode<'_> {
         Ok(cias_site::load_on_node(&self.root.path(SITE_FILE))?.text)
     }
 
-    pub(crate) fn storage(&self) -> SharedStorage {
-        SharedStorage::of(self.root, &self.site)
-    }
-
     pub(crate) fn metadata_server(&self) -> Result<MetadataClient> {
         MetadataClient::at_vip(self.root, &self.site)
-    }
-
-    pub(crate) fn is_master(&self) -> Result<bool> {
-        Ok(MasterRole::read(self.root)?.is_master())
     }
 
     pub(crate) fn gateway_vm(&self) -> Result<Option<u32>> {
@@ -261,7 +260,7 @@ impl LocalNode<'_> {
         liveness::prove(self.root, liveness::MEMBERSHIP_CHANGE_TIMEOUT).ok()?;
         Members::read(self.root)
             .ok()?
-            .filter(|members| members.is_quorate_in(&self.site.site.cluster_name))
+            .filter(|members| members.is_quorate_in(self.cluster_name()))
     }
 
     /// Rereads the cluster's nodes and returns them, the Master last. Fails without quorum.
@@ -335,20 +334,9 @@ impl LocalNode<'_> {
         Ok(())
     }
 
-    pub(crate) fn event(
-        &self,
-        kind: EventKind,
-        subject: &str,
-        remedy: &str,
-        lines: &[String],
-    ) -> Event {
-        let here = cias_notify::local_node(self.root);
-        Event::report(kind, &self.site, &here, subject, remedy, lines)
-    }
-
     /// Notifies the administrator.
     pub(crate) fn notify(&self, kind: EventKind, subject: &str, remedy: &str, lines: &[String]) {
-        let event = self.event(kind, subject, remedy, lines);
+        let event = cias_notify::report(self, kind, subject, remedy, lines);
         cias_notify::send_event(self.system, &self.site, event);
     }
 }
@@ -372,15 +360,11 @@ fn is_elector_or_failover_manager(argv: &[&str]) -> bool {
 impl<'a> LocalNode<'a> {
     /// The node `b`, which fails each request to itself.
     pub(crate) fn example(system: &'a System<'a>) -> Self {
+        let node = Node::example(cias_site::testing::example_site()).named("b", [10, 254, 1, 1]);
         Self {
+            node: node.on(system.root.clone()),
             system,
             root: &system.root,
-            site: cias_site::testing::example_site(),
-            identity: NodeIdentity {
-                address: [10, 254, 1, 1].into(),
-                name: "b".to_owned(),
-                fqdn: "b.example".to_owned(),
-            },
             command_line: "cias example",
             handle_request: |_, _| anyhow::bail!("the request has failed"),
         }

@@ -136,7 +136,7 @@ fn replace_departed_vote(local_node: &LocalNode, departed: &str) -> Result<()> {
     }
     let has_lost_quorum = Wait::new(local_node.system.runner, RECOUNT_TIMEOUT).until(|| {
         let members = Members::read(root)?.unwrap_or_default();
-        Ok(members.lacks_quorum_in(&local_node.site.site.cluster_name))
+        Ok(members.lacks_quorum_in(local_node.cluster_name()))
     })?;
     if !has_lost_quorum {
         return Ok(());
@@ -286,7 +286,7 @@ fn remove_from_conf(local_node: &LocalNode, name: &str) -> Result<()> {
         "`pvecm delnode {name}` has not done it: {output}"
     );
 
-    votes::keep_lowered_quorum(system, &local_node.site.site.cluster_name, &before)?;
+    votes::keep_lowered_quorum(system, local_node.cluster_name(), &before)?;
     local_node.wait_for_quorum()
 }
 
@@ -310,7 +310,8 @@ fn notify_of_removal(local_node: &LocalNode, record: &RemovalRecord, done: &mut 
         (event::EventKind::Removed, "was removed")
     };
     let remedy = "see to what is left to you, if anything";
-    let event = local_node.event(kind, &format!("{name} {verb}"), remedy, &done.lines());
+    let subject = format!("{name} {verb}");
+    let event = cias_notify::report(local_node, kind, &subject, remedy, &done.lines());
     cias_notify::send_event(local_node.system, &local_node.site, event.clone());
 
     if let Some(address) = extra_recipient

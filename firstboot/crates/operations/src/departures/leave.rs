@@ -232,7 +232,7 @@ fn disarm_nodes_that_lose_quorum(local_node: &LocalNode) -> Result<()> {
     let members = Members::read_unless_down(root, LOCK_TIMEOUT)?.unwrap_or_default();
 
     // After an earlier run, this node may have no vote any more, and the others may refuse its key.
-    let is_voting = members.is_quorate_in(&local_node.site.site.cluster_name);
+    let is_voting = members.is_quorate_in(local_node.cluster_name());
     let stays = |name: &str| name != me && members.is_online(name);
     let do_others_lose_quorum = is_voting && !conf::read_shared(root)?.is_sure_of_quorum(stays);
 

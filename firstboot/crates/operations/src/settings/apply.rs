@@ -291,7 +291,7 @@ pub(crate) fn compare_site_file(local_node: &LocalNode, text: &str) -> Result<Si
     }
 
     let state = journal::read(root)?.unwrap_or_default();
-    let steps = provision::steps(&new, &state, MasterRole::of(local_node.root, state.role));
+    let steps = provision::steps(root, &new, &state, MasterRole::of(root, state.role));
     let changes = NodeChanges::brought_by(local_node.system, &new)?;
     changes.require_known_timezone(root)?;
     let mut todo = changes.describe();

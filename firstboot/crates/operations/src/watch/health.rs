@@ -3,7 +3,7 @@
 use anyhow::Result;
 use cias_guests::takeover::site_maintenance;
 use cias_health::probes::damage::MISSING_CHUNKS_PROBLEM;
-use cias_health::probes::{ProbedNode, storage};
+use cias_health::probes::{Pace, ProbedNode, storage};
 use cias_host::files;
 use cias_notify::event::EventKind;
 
@@ -22,7 +22,7 @@ pub(super) fn check(pass: &WatchPass) -> Result<OperationReport> {
     if site_maintenance::is_active(local_node.root) {
         return Ok(pass.idle(SITE_MAINTENANCE_MESSAGE));
     }
-    let node = ProbedNode::read(local_node.root, local_node.site.clone().into())?;
+    let node = ProbedNode::read(local_node.root, local_node.site.clone(), Pace::Patient)?;
     if !node.is_master {
         return pass.reset("the Master watches the health of all nodes");
     }

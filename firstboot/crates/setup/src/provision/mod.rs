@@ -21,6 +21,7 @@ use cias_notify::relay::MailRelayStep;
 use cias_platform::release;
 use cias_site::Site;
 use cias_state::journal::{JournalState, NodeRole};
+use cias_state::node::Node;
 use cias_state::role::MasterRole;
 use cias_state::step::{Step, StepFinding};
 use cias_storage::backup::step::KeepGatewayArchive;
@@ -39,8 +40,13 @@ use crate::site_file::{self, DeferredDataDisks, TakeSiteFile};
 
 /// The stage's steps for `site` on the node that `state` describes, in order. A server without an
 /// identity has no cluster steps yet.
-pub fn steps(site: &Site, state: &JournalState, master_role: MasterRole) -> Vec<Box<dyn Step>> {
-    ordered_steps(site, state, master_role, false)
+pub fn steps(
+    root: &Sysroot,
+    site: &Site,
+    state: &JournalState,
+    master_role: MasterRole,
+) -> Vec<Box<dyn Step>> {
+    ordered_steps(root, site, state, master_role, false)
 }
 
 /// The [`steps`] in the order in which the node at `root` runs them now.
@@ -50,7 +56,8 @@ pub(crate) fn steps_to_run(
     state: &JournalState,
 ) -> Result<Vec<Box<dyn Step>>> {
     let defers_disks = site_file::defers_disks(root, state, &DataDisks::new(site))?;
-    let mut steps = ordered_steps(site, state, MasterRole::of(root, state.role), defers_disks);
+    let master_role = MasterRole::of(root, state.role);
+    let mut steps = ordered_steps(root, site, state, master_role, defers_disks);
     // First, so that no other step's failure keeps the marker from a new system disk.
     if let Some(zfs_root) = ZfsRootStep::new(root) {
         steps.insert(0, Box::new(zfs_root));
@@ -60,6 +67,7 @@ pub(crate) fn steps_to_run(
 
 /// A node that `defers_disks` takes the cluster's site file before it touches a data disk.
 fn ordered_steps(
+    root: &Sysroot,
     site: &Site,
     state: &JournalState,
     master_role: MasterRole,
@@ -86,6 +94,8 @@ fn ordered_steps(
         return steps;
     };
 
+    let node = &Node::new(root, site.clone(), identity.clone());
+
     // Before MooseFS starts, so that its ports are never open to strangers.
     steps.push(Box::new(NetworkSettingsStep::new(site)));
     if let Some(wanted) = site.network.mtu {
@@ -99,10 +109,9 @@ fn ordered_steps(
     // cluster's storages, and without a mount they would be on the system disk.
     steps.push(Box::new(moosefs::steps::ProtectMountPoint));
     steps.push(match role {
-        NodeRole::Founder => Box::new(CreateClusterStep::new(site, identity)),
+        NodeRole::Founder => Box::new(CreateClusterStep::new(node)),
         _ => Box::new(JoinClusterStep::new(
-            site,
-            identity,
+            node,
             package_mismatch::protect_mount_point,
         )),
     });
@@ -119,8 +128,8 @@ fn ordered_steps(
         // The founder's packages are the cluster's by definition.
         steps.push(Box::new(ComparePackages::new(identity)));
     }
-    steps.push(Box::new(ConfigureKeepalived::new(site, identity)));
-    steps.extend(moosefs::steps::steps(site, identity, master_role));
+    steps.push(Box::new(ConfigureKeepalived::new(node)));
+    steps.extend(moosefs::steps::steps(node, master_role));
     // Before the first download.
     steps.extend(proxmox_settings::steps(site, state, identity));
     if master_role.is_master() {
@@ -212,7 +221,8 @@ mod tests {
             role,
             ..JournalState::default()
         };
-        steps(&site, &state, MasterRole::NotMaster)
+        let root = Sysroot::new("/dev/null");
+        steps(&root, &site, &state, MasterRole::NotMaster)
             .iter()
             .map(|step| step.name().to_owned())
             .collect()

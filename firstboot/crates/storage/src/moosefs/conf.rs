@@ -2,7 +2,8 @@
 
 use anyhow::Result;
 use cias_host::render::render;
-use cias_site::{NodeIdentity, Site};
+use cias_site::Site;
+use cias_state::node::Node;
 use serde_json::{Value, json};
 
 use super::config_file::{ConfigFile, MFS_CONFIG_DIR};
@@ -65,8 +66,7 @@ fn disk_line(dialect: &Dialect, disk: &DataDisk) -> String {
 pub(crate) fn render_config(
     dialect: &Dialect,
     file: ConfigFile,
-    site: &Site,
-    identity: &NodeIdentity,
+    node: &Node,
     disks: &[DataDisk],
     requires_auth: bool,
 ) -> Result<String> {
@@ -90,13 +90,14 @@ pub(crate) fn render_config(
         settings.push(json!({"key": quorum::RULE_FILE_KEY, "value": quorum::RULE_FILE}));
     }
     if file == ConfigFile::Chunkserver
-        && let Some(label) = locality::own_label(dialect, site, identity)
+        && let Some(label) = locality::own_label(dialect, node)
     {
         settings.push(json!({"key": "LABELS", "value": label}));
     }
     let has_code = file == ConfigFile::Chunkserver || (file == ConfigFile::Master && requires_auth);
     if has_code && dialect.can_authenticate {
-        settings.push(json!({"key": auth::AUTH_CODE_KEY, "value": auth::site_auth_code(site)?}));
+        let code = auth::site_auth_code(&node.site)?;
+        settings.push(json!({"key": auth::AUTH_CODE_KEY, "value": code}));
     }
 
     let values = json!({
@@ -104,9 +105,9 @@ pub(crate) fn render_config(
         "data": MFS_DATA_DIR,
         "folder": MFS_CONFIG_DIR,
         "master": MASTER_HOSTNAME,
-        "address": identity.address,
+        "address": node.identity.address,
         "own": settings,
-        "networks": site.moosefs.networks,
+        "networks": node.site.moosefs.networks,
         "export": dialect.export_options,
         "disks": disk_lines,
         "room": common_reserve,
@@ -144,7 +145,7 @@ mod tests {
     use super::*;
 
     fn rendered(dialect: &Dialect, file: ConfigFile) -> String {
-        let site = example_site();
+        let node = Node::example(example_site());
         let disk = |name: &str, size| DataDisk {
             mount_point: format!("/data/{name}"),
             size,
@@ -155,15 +156,7 @@ mod tests {
             disk("disk2", 1 << 37),
             disk("disk3", 1 << 42),
         ];
-        render_config(
-            dialect,
-            file,
-            &site,
-            &site.founder_identity(None),
-            &disks,
-            true,
-        )
-        .unwrap()
+        render_config(dialect, file, &node, &disks, true).unwrap()
     }
 
     /// With `CIAS_WRITE_FIXTURES=1` the expected files are rewritten: review the difference.
@@ -228,17 +221,9 @@ mod tests {
     #[test]
     fn each_network_of_the_site_may_mount_and_see_the_trash() {
         let networks = "[moosefs]\nnetworks = [\"10.254.0.0/16\", \"192.0.2.0/24\"]\n";
-        let site = from_text(&format!("{}{networks}", example())).unwrap();
+        let node = Node::example(from_text(&format!("{}{networks}", example())).unwrap());
         for dialect in ALL_DIALECTS {
-            let text = render_config(
-                dialect,
-                ConfigFile::Exports,
-                &site,
-                &site.founder_identity(None),
-                &[],
-                true,
-            )
-            .unwrap();
+            let text = render_config(dialect, ConfigFile::Exports, &node, &[], true).unwrap();
             let one = "10.254.0.0/16";
             let other = "192.0.2.0/24";
             let line = |network: &str| format!("{network} / {}", dialect.export_options);
@@ -252,7 +237,7 @@ mod tests {
 
     #[test]
     fn a_disk_that_cannot_be_written_is_marked_and_one_that_cannot_be_read_left_out() {
-        let site = example_site();
+        let node = Node::example(example_site());
         let disk = |name: &str, state| DataDisk {
             mount_point: format!("/data/{name}"),
             size: 1 << 37,
@@ -263,17 +248,8 @@ mod tests {
             disk("2", DiskAccess::ReadOnly),
             disk("3", DiskAccess::Unreadable),
         ];
-        let text = |dialect| {
-            render_config(
-                dialect,
-                ConfigFile::Disks,
-                &site,
-                &site.founder_identity(None),
-                &disks,
-                true,
-            )
-            .unwrap()
-        };
+        let text =
+            |dialect| render_config(dialect, ConfigFile::Disks, &node, &disks, true).unwrap();
         assert_eq!(
             normalized_lines(&text(ALL_DIALECTS[0])),
             ["/data/1", "*/data/2"]

@@ -3,7 +3,7 @@
 //! A mount prefers chunkservers only by their labels, so each node has a letter. Two nodes that
 //! share one merely read from each other, too.
 
-use cias_site::{NodeIdentity, Site};
+use cias_state::node::Node;
 
 use super::dialect::Dialect;
 
@@ -13,14 +13,14 @@ const FOUNDER_LABEL: char = 'A';
 const OTHER_LABELS: &[u8] = b"BCDEFGHIJKLMNOPQRSTUVWXYZ";
 
 /// The label of this node's chunkserver. A site's own `MooseFS` gets none.
-pub(super) fn own_label(dialect: &Dialect, site: &Site, node: &NodeIdentity) -> Option<char> {
+pub(super) fn own_label(dialect: &Dialect, node: &Node) -> Option<char> {
     if !dialect.is_durable {
         return None;
     }
-    if node.address == site.founder_identity(None).address {
+    if node.identity.address == node.site.founder_identity(None).address {
         return Some(FOUNDER_LABEL);
     }
-    let [.., host] = node.address.octets();
+    let [.., host] = node.identity.address.octets();
     Some(OTHER_LABELS[usize::from(host) % OTHER_LABELS.len()].into())
 }
 
@@ -33,17 +33,13 @@ mod tests {
 
     #[test]
     fn the_first_26_nodes_have_a_label_each() {
-        let site = cias_site::testing::example_site();
-        let founder = site.founder_identity(None);
-        let mut labels = BTreeSet::from([own_label(&V4, &site, &founder).unwrap()]);
+        let founder = Node::example(cias_site::testing::example_site());
+        let mut labels = BTreeSet::from([own_label(&V4, &founder).unwrap()]);
         for host in 1..=25 {
-            let node = NodeIdentity {
-                address: [10, 254, 1, host].into(),
-                ..founder.clone()
-            };
-            labels.extend(own_label(&V4, &site, &node));
+            let node = founder.clone().named("n", [10, 254, 1, host]);
+            labels.extend(own_label(&V4, &node));
         }
         assert_eq!(labels, ('A'..='Z').collect());
-        assert_eq!(own_label(&DEBIAN_V4, &site, &founder), None);
+        assert_eq!(own_label(&DEBIAN_V4, &founder), None);
     }
 }

@@ -14,6 +14,7 @@ use anyhow::{Context, Result, ensure};
 use cias_host::system::Sysroot;
 use cias_host::{clock, files};
 use cias_site::Site;
+use cias_state::node::Node;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
@@ -159,13 +160,8 @@ pub(crate) struct BundleWriter {
 
 impl BundleWriter {
     /// Atomically replaces `path` with a bundle of this node's metadata.
-    pub(crate) fn create(
-        root: &Sysroot,
-        site: &Site,
-        node: &str,
-        settings: &SiteSettings,
-        path: &Path,
-    ) -> Result<Self> {
+    pub(crate) fn create(node: &Node, settings: &SiteSettings, path: &Path) -> Result<Self> {
+        let root = &node.root;
         let term = settled_term(root)?;
         let mut base = history::newest_base_file(root).context("this node has no metadata")?;
         let mut index = LogIndex::default();
@@ -177,9 +173,9 @@ impl BundleWriter {
             term,
             metadata_version: base.version,
             metadata_bytes: base.file.metadata()?.len(),
-            ..BundleHeader::without_metadata(node, settings)?
+            ..BundleHeader::without_metadata(&node.identity.name, settings)?
         };
-        let lines = header.to_lines(site, settings)?;
+        let lines = header.to_lines(&node.site, settings)?;
 
         let mut hasher = digest_io::IoWrapper(Sha256::new());
         let start = || SIGNATURE.chain(lines.as_bytes());
@@ -208,13 +204,12 @@ impl BundleWriter {
 
     /// Atomically replaces `path` with a bundle that has only the settings.
     pub(super) fn create_without_metadata(
-        site: &Site,
-        node: &str,
+        node: &Node,
         settings: &SiteSettings,
         path: &Path,
     ) -> Result<Self> {
-        let header = BundleHeader::without_metadata(node, settings)?;
-        let mut bytes = [SIGNATURE, header.to_lines(site, settings)?.as_bytes()].concat();
+        let header = BundleHeader::without_metadata(&node.identity.name, settings)?;
+        let mut bytes = [SIGNATURE, header.to_lines(&node.site, settings)?.as_bytes()].concat();
         bytes.extend(Sha256::digest(&bytes));
         files::write(path, bytes, 0o600)?;
 

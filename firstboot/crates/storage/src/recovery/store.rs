@@ -10,9 +10,8 @@ use cias_host::system::Sysroot;
 use cias_host::{files, hex, mounts, wait};
 use cias_platform::pmxcfs;
 use cias_platform::storage::{self, Storage};
-use cias_site::installed;
-use cias_state::shared_storage::SharedStorage;
-use cias_state::{journal, runtime};
+use cias_state::node::Node;
+use cias_state::runtime;
 use nix::fcntl::Flock;
 use serde::{Deserialize, Serialize};
 
@@ -111,15 +110,14 @@ pub(super) fn lock(root: &Sysroot, point: &str) -> Result<Flock<File>> {
 /// The storage that `backup.storage` names, if the site has Ceph and that storage is enabled and
 /// outside it.
 pub(super) fn ceph_backup_storage(root: &Sysroot, settings: &SiteSettings) -> Option<Storage> {
-    let site = installed::load(root).ok()?;
-    if !SharedStorage::of(root, &site).has_ceph() {
+    let node = Node::load(root).ok()?;
+    if !node.storage().has_ceph() {
         return None;
     }
     let mut storages = storage::parse_storage_cfg(settings.text_of(pmxcfs::STORAGE_CFG)?);
-    let storage = storages.remove(&site.backup.storage?)?;
-    let node = journal::read_identity(root).ok()?.name;
+    let storage = storages.remove(node.site.backup.storage.as_ref()?)?;
     let is_in_ceph = storage.kind == "cephfs" && !storage.properties.contains_key("monhost");
-    (storage.is_usable_on(&node) && !is_in_ceph).then_some(storage)
+    (storage.is_usable_on(&node.identity.name) && !is_in_ceph).then_some(storage)
 }
 
 /// A storage that is a plain directory may lie anywhere but in the root file system, where a bundle
@@ -169,10 +167,9 @@ pub fn export(root: &Sysroot, path: &Path) -> Result<()> {
 
 fn write_file(root: &Sysroot, settings: &SiteSettings, path: &Path) -> Result<BundleWriter> {
     // The key is read after the settings, so new secrets are never encrypted with an old key.
-    let site = installed::load(root)?;
-    let node = journal::read_identity(root)?.name;
-    if !SharedStorage::of(root, &site).has_moosefs() {
-        return BundleWriter::create_without_metadata(&site, &node, settings, path);
+    let node = Node::load(root)?;
+    if !node.storage().has_moosefs() {
+        return BundleWriter::create_without_metadata(&node, settings, path);
     }
-    BundleWriter::create(root, &site, &node, settings, path)
+    BundleWriter::create(&node, settings, path)
 }

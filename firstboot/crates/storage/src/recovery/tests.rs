@@ -6,6 +6,7 @@ use cias_host::testing::cluster::put;
 use cias_platform::cluster::snapshot::PmxcfsSnapshot;
 use cias_platform::pmxcfs::cias::MOOSEFS_CREATED;
 use cias_site::testing::example_site;
+use cias_state::node::Node;
 
 use super::bundle::{Bundle, BundleWriter};
 use super::settings::{RecoveryRecord, SealedSettings, SiteSettings, cluster_id, key_id};
@@ -37,13 +38,8 @@ fn master_with_bundle() -> (Tree, BundleWriter) {
     ]);
     let path = tree.root().path(&bundle_path());
     put(&path, "");
-    let writer = BundleWriter::create(
-        &tree.root(),
-        &example_site(),
-        "a",
-        &settings_with(&[]),
-        &path,
-    );
+    let node = Node::example(example_site()).named("a", [10, 254, 0, 1]);
+    let writer = BundleWriter::create(&node.on(tree.root()), &settings_with(&[]), &path);
     (tree, writer.unwrap())
 }
 

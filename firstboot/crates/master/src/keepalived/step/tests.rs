@@ -73,7 +73,7 @@ fn fake_programs(tree: &Tree) -> Fake {
 fn run(tree: &Tree, more: &str, fake: &Fake) -> Result<Vec<String>> {
     let site = example_with(more);
     testing::run_step_to_completion(
-        &ConfigureKeepalived::new(&site, &site.founder_identity(None)),
+        &ConfigureKeepalived::new(&Node::example(site)),
         &fake.on(tree.root()),
     )?;
     Ok(fake.lines())
@@ -94,7 +94,7 @@ fn without_keepalived_there_is_a_warning_and_no_action() {
     assert_eq!(run(&tree, PRIORITY_50, &fake).unwrap(), [""; 0]);
     let site = example_site();
     let system = fake.on(tree.root());
-    let found = ConfigureKeepalived::new(&site, &site.founder_identity(None))
+    let found = ConfigureKeepalived::new(&Node::example(site))
         .check(&system)
         .unwrap();
     assert!(
@@ -313,7 +313,7 @@ fn keepalived_is_neither_started_nor_reloaded_without_the_bridge() {
         let site = example_with(PRIORITY_50);
         let fake = fake_programs(tree);
         let system = fake.on(tree.root());
-        ConfigureKeepalived::new(&site, &site.founder_identity(None))
+        ConfigureKeepalived::new(&Node::example(site))
             .check(&system)
             .unwrap()
             .warnings
@@ -399,7 +399,7 @@ fn on_proxmox_ve_9_only_keepalived_sees_a_raised_priority() {
     let fake = fake_programs(&tree);
     let wanted_config = |priority: u8| {
         let site = example_with(&format!("[role]\npriority = {priority}\n"));
-        ConfigureKeepalived::new(&site, &site.founder_identity(None))
+        ConfigureKeepalived::new(&Node::example(site))
             .wanted_config(&fake.on(tree.root()))
             .unwrap()
     };

@@ -163,7 +163,7 @@ pub fn run(
         let step = "the HA manager is disarmed on all nodes until the last one has joined";
         plan.steps.insert(0, step.to_owned());
     }
-    if !confirm(confirmation, &plan, &local_node.site.site.cluster_name)? {
+    if !confirm(confirmation, &plan, local_node.cluster_name())? {
         return Ok(plan);
     }
 
@@ -380,7 +380,7 @@ fn recreate_cluster(local_node: &LocalNode, journal: &RebuildJournal) -> Result<
     write_to_pmxcfs(root, &merged.files)?;
 
     let links = participant::own_links(local_node)?;
-    let create = pvecm::create(&local_node.site.site.cluster_name, &links).timeout(SETTLE_TIMEOUT);
+    let create = pvecm::create(local_node.cluster_name(), &links).timeout(SETTLE_TIMEOUT);
     let output = pvecm::attempt(local_node.system.runner, &create)?;
     let what = format!("the new cluster ({output})");
     local_node.wait_until(&what, || local_node.proven_quorum().is_some())?;

@@ -94,7 +94,7 @@ pub fn run(
     confirmation: Confirmation,
 ) -> Result<RecoveryReport> {
     let root = local_node.root;
-    let word = &local_node.site.site.cluster_name;
+    let word = local_node.cluster_name();
     if !journal::read(root)?
         .unwrap_or_default()
         .has_founder_identity()

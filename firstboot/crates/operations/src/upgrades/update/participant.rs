@@ -109,7 +109,7 @@ fn check_health(local_node: &LocalNode, accepts_pending: bool) -> Result<()> {
 
 /// All that the doctor reports, pending problems included.
 pub(super) fn find_problems(local_node: &LocalNode) -> Result<Vec<Problem>> {
-    let diagnosis = doctor::diagnose(local_node.root, &local_node.site)?;
+    let diagnosis = doctor::diagnose(local_node)?;
     Ok([diagnosis.findings, diagnosis.remarks].concat())
 }
 

@@ -17,8 +17,8 @@ use cias_platform::cluster::{durability, liveness};
 use cias_platform::json_file::{JsonFile, Lenient};
 use cias_platform::pmxcfs;
 use cias_platform::pmxcfs::cias::{NEWEST_STORAGE_KEY, STORAGE_KEY_ROUND, node_key_report};
-use cias_site::Site;
 use cias_site::schema::releases::version_numbers;
+use cias_state::node::Node;
 
 pub use self::decide::KeyObstacle;
 use self::decide::{Decision, KeyReport, NodeFacts, ProofAbility, final_round, fingerprint};
@@ -147,12 +147,13 @@ pub fn obstacles(root: &Sysroot) -> Result<Vec<(String, KeyObstacle)>> {
     Ok(obstacles)
 }
 
-/// The part of this node, `me`, in the rounds. Without quorum it keeps what it has.
-pub(crate) fn take_part(root: &Sysroot, site: &Site, me: &str) -> Result<()> {
+/// This node's part in the rounds. Without quorum it keeps what it has.
+pub(crate) fn take_part(node: &Node) -> Result<()> {
+    let (root, me) = (&node.root, &node.identity.name);
     if !liveness::is_writable(root) || is_before_first_key(root)? {
         return Ok(());
     }
-    let round = local::follow_cluster(root, site)?;
+    let round = local::follow_cluster(root, &node.site)?;
 
     // The site file that a node has brought along must not open or close the cluster's storage.
     if site_file::is_behind(root, me)? {
@@ -160,7 +161,7 @@ pub(crate) fn take_part(root: &Sysroot, site: &Site, me: &str) -> Result<()> {
     }
     let report = KeyReport {
         round: fingerprint(&round),
-        wants_proof: site.moosefs.is_closed() && !local::is_proof_suspended(root)?,
+        wants_proof: node.site.moosefs.is_closed() && !local::is_proof_suspended(root)?,
         ability: local::ability(root, &round)?,
     };
     if report_file(me).read(root).as_ref() != Some(&report) {

@@ -10,7 +10,7 @@ use cias_site::testing::example_site;
 use super::super::auth;
 use super::super::config_file::ConfigFile;
 use super::super::dialect::{ALL_DIALECTS, V4};
-use super::testing::{FakeNode, fake_node, fake_runner, provision};
+use super::testing::{FakeNode, context, fake_node, fake_runner, provision};
 use super::*;
 
 /// Whether the metadata server's and the chunkserver's file have the site's code.
@@ -105,14 +105,8 @@ fn the_code_survives_a_rotation_and_differs_between_sites() {
 fn the_code_is_in_no_plan_and_in_no_file_that_everybody_may_read() {
     let world = fake_node(&V4);
     let root = world.tree.root();
-    let site = example_site();
-    let code = auth::site_auth_code(&site).unwrap();
-    let node = StepContext {
-        identity: site.founder_identity(None),
-        site,
-        role: MasterRole::Founder,
-        probe: world.clone(),
-    };
+    let node = context(&world, MasterRole::Founder);
+    let code = auth::site_auth_code(&node.site).unwrap();
 
     let plan = (files::WRITE_CONFIG.check)(&node, &V4, &fake_runner(&world).on(root.clone()))
         .unwrap()

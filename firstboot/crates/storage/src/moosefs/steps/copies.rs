@@ -17,7 +17,7 @@ use super::super::mount_point::{MFS_MOUNT_POINT, is_moosefs_mounted};
 use super::super::{goal, metadata, trash_time};
 use super::daemons::wants_chunkserver;
 use super::mount::{is_mount_dead, succeeds_within, wait_for_metadata_server};
-use super::{MooseFsStep, StepContext, first_disk};
+use super::{MooseFsNode, MooseFsStep, first_disk};
 use crate::moosefs::password::CLIENTS_DIRECTORY;
 
 /// The top-level directories in `MooseFS` that Proxmox VE and this program use.
@@ -62,17 +62,17 @@ impl Action {
     }
 }
 
-fn list_chunkservers(node: &StepContext, dialect: &Dialect) -> Result<Vec<Chunkserver>> {
+fn list_chunkservers(node: &MooseFsNode, dialect: &Dialect) -> Result<Vec<Chunkserver>> {
     node.probe.chunkservers(dialect, node.site.network.vip)
 }
 
-fn is_own_chunkserver_connected(node: &StepContext, servers: &[Chunkserver]) -> bool {
+fn is_own_chunkserver_connected(node: &MooseFsNode, servers: &[Chunkserver]) -> bool {
     servers
         .iter()
         .any(|server| server.address == node.identity.address && server.is_connected)
 }
 
-fn plan(node: &StepContext, dialect: &Dialect, system: &System) -> Result<Vec<Action>> {
+fn plan(node: &MooseFsNode, dialect: &Dialect, system: &System) -> Result<Vec<Action>> {
     let mount_point = system.root.path(MFS_MOUNT_POINT).display().to_string();
     let servers = list_chunkservers(node, dialect)?;
     let mut actions = Vec::new();
@@ -119,11 +119,11 @@ fn plan(node: &StepContext, dialect: &Dialect, system: &System) -> Result<Vec<Ac
     Ok(actions)
 }
 
-fn can_query(node: &StepContext, system: &System) -> bool {
+fn can_query(node: &MooseFsNode, system: &System) -> bool {
     is_moosefs_mounted(&system.root) && !is_mount_dead(node, system) && node.is_server_up()
 }
 
-fn check(node: &StepContext, dialect: &Dialect, system: &System) -> Result<StepFinding> {
+fn check(node: &MooseFsNode, dialect: &Dialect, system: &System) -> Result<StepFinding> {
     if !can_query(node, system) {
         return Ok(StepFinding::todo(
             "see how many copies of each chunk are possible, once MooseFS is mounted and its \
@@ -137,7 +137,7 @@ fn check(node: &StepContext, dialect: &Dialect, system: &System) -> Result<StepF
     })
 }
 
-fn apply(node: &StepContext, dialect: &Dialect, system: &System) -> Result<Vec<String>> {
+fn apply(node: &MooseFsNode, dialect: &Dialect, system: &System) -> Result<Vec<String>> {
     wait_for_metadata_server(node, system)?;
     if wants_chunkserver(system, &mounted_data_disks(system)?) {
         wait_for_own_chunkserver(node, dialect, system)?;
@@ -157,7 +157,7 @@ fn apply(node: &StepContext, dialect: &Dialect, system: &System) -> Result<Vec<S
     Ok(Vec::new())
 }
 
-fn wait_for_own_chunkserver(node: &StepContext, dialect: &Dialect, system: &System) -> Result<()> {
+fn wait_for_own_chunkserver(node: &MooseFsNode, dialect: &Dialect, system: &System) -> Result<()> {
     let is_connected = || {
         list_chunkservers(node, dialect)
             .is_ok_and(|servers| is_own_chunkserver_connected(node, &servers))

@@ -11,7 +11,7 @@ use super::super::daemon::MfsDaemon;
 use super::super::data_disks::{DataDisk, DiskAccess, mounted_data_disks};
 use super::super::dialect::Dialect;
 use super::super::{MFS_DATA_DIR, MFS_USER, rival};
-use super::{MooseFsStep, StepContext, require_master_hostname};
+use super::{MooseFsNode, MooseFsStep, require_master_hostname};
 
 pub(super) const RUN_DAEMONS: MooseFsStep = MooseFsStep {
     name: "run the chunkserver and the metalogger",
@@ -94,7 +94,7 @@ fn broken_disk_warning(disk: &DataDisk) -> Option<String> {
     ))
 }
 
-pub(super) fn check(_: &StepContext, _: &Dialect, system: &System) -> Result<StepFinding> {
+pub(super) fn check(_: &MooseFsNode, _: &Dialect, system: &System) -> Result<StepFinding> {
     let disks = mounted_data_disks(system)?;
     let pending = pending_work(system, &disks)?;
 
@@ -113,7 +113,7 @@ pub(super) fn check(_: &StepContext, _: &Dialect, system: &System) -> Result<Ste
     Ok(StepFinding { todo, warnings })
 }
 
-fn apply(node: &StepContext, _: &Dialect, system: &System) -> Result<Vec<String>> {
+fn apply(node: &MooseFsNode, _: &Dialect, system: &System) -> Result<Vec<String>> {
     require_master_hostname(&system.root, node.site.network.vip)?;
     let pending = pending_work(system, &mounted_data_disks(system)?)?;
     for directory in &pending.directories {

@@ -20,7 +20,7 @@ use super::super::dialect::Dialect;
 use super::super::key_rounds::{self, local as own_key};
 use super::super::password::{self, MountPassword};
 use super::super::{auth, detect, open_mounts};
-use super::{MooseFsStep, StepContext};
+use super::{MooseFsNode, MooseFsStep};
 use crate::disks::record::{DiskRecord, MountState};
 use crate::migrations::remember_configured_disks;
 use crate::recovery::{chunks, hold};
@@ -117,7 +117,7 @@ fn daemon_reading(file: ConfigFile) -> MfsDaemon {
 }
 
 /// The key file comes before all that names it, because a program refuses connections without it.
-fn plan_key_file(node: &StepContext, root: &Sysroot, can_prove: bool) -> Result<Vec<Action>> {
+fn plan_key_file(node: &MooseFsNode, root: &Sysroot, can_prove: bool) -> Result<Vec<Action>> {
     let mut actions = Vec::new();
     let makes_first_key = node.role == MasterRole::Founder && node.site.moosefs.is_closed();
     if can_prove && makes_first_key && key_rounds::is_before_first_key(root)? {
@@ -132,7 +132,7 @@ fn plan_key_file(node: &StepContext, root: &Sysroot, can_prove: bool) -> Result<
     Ok(actions)
 }
 
-fn plan(node: &StepContext, dialect: &Dialect, system: &System) -> Result<Vec<Action>> {
+fn plan(node: &MooseFsNode, dialect: &Dialect, system: &System) -> Result<Vec<Action>> {
     let scripts = dialect.init_scripts.iter().copied();
     let enabled = scripts.filter(|script| init::can_start(&system.root, script));
     let mut actions: Vec<Action> = enabled.map(Action::DisableInitScript).collect();
@@ -159,14 +159,7 @@ fn plan(node: &StepContext, dialect: &Dialect, system: &System) -> Result<Vec<Ac
         let mut wanted = if file == ConfigFile::Exports && requires_password {
             render_closed_exports(dialect, &node.site)?
         } else {
-            render_config(
-                dialect,
-                file,
-                &node.site,
-                &node.identity,
-                &disks,
-                requires_auth,
-            )?
+            render_config(dialect, file, node, &disks, requires_auth)?
         };
         wanted.extend(own_key::setting_line(file).filter(|_| can_prove));
         let existing = if system.root.exists(&file.path()) {
@@ -203,7 +196,7 @@ fn plan(node: &StepContext, dialect: &Dialect, system: &System) -> Result<Vec<Ac
     Ok(actions)
 }
 
-fn check(node: &StepContext, dialect: &Dialect, system: &System) -> Result<StepFinding> {
+fn check(node: &MooseFsNode, dialect: &Dialect, system: &System) -> Result<StepFinding> {
     let actions = plan(node, dialect, system)?;
     Ok(StepFinding {
         todo: actions.iter().map(Action::describe).collect(),
@@ -211,7 +204,7 @@ fn check(node: &StepContext, dialect: &Dialect, system: &System) -> Result<StepF
     })
 }
 
-fn apply(node: &StepContext, dialect: &Dialect, system: &System) -> Result<Vec<String>> {
+fn apply(node: &MooseFsNode, dialect: &Dialect, system: &System) -> Result<Vec<String>> {
     for action in plan(node, dialect, system)? {
         action
             .apply(system, &node.site)

@@ -8,13 +8,13 @@ use cias_state::role::MasterRole;
 use super::super::data_disks::mounted_data_disks;
 use super::super::dialect::Dialect;
 use super::super::diskless::is_diskless;
-use super::StepContext;
+use super::MooseFsNode;
 
 pub(super) const USE_FIRST_DISK: &str = "set up the shared storage on the first data disk";
 
 /// Whether a founder must record that its cluster is diskless. A metadata server may forget its
 /// chunkservers when it restarts, but not its chunks.
-pub(super) fn is_missing(node: &StepContext, dialect: &Dialect, system: &System) -> Result<bool> {
+pub(super) fn is_missing(node: &MooseFsNode, dialect: &Dialect, system: &System) -> Result<bool> {
     let vip = node.site.network.vip;
     Ok(node.role == MasterRole::Founder
         && !is_diskless(&system.root)
@@ -24,7 +24,7 @@ pub(super) fn is_missing(node: &StepContext, dialect: &Dialect, system: &System)
 }
 
 /// Whether this is the Master of a diskless cluster to which a chunkserver has connected.
-pub(super) fn has_arrived(node: &StepContext, dialect: &Dialect, system: &System) -> Result<bool> {
+pub(super) fn has_arrived(node: &MooseFsNode, dialect: &Dialect, system: &System) -> Result<bool> {
     if !node.role.is_master() || !is_diskless(&system.root) {
         return Ok(false);
     }

@@ -10,6 +10,7 @@ use cias_host::testing::cluster::{join, put};
 use cias_platform::cluster::liveness::testing::freeze;
 use cias_platform::packages::{DPKG_STATUS_FILE, PENDING_PACKAGE};
 use cias_platform::pmxcfs::cias::{LEDGER_DIR, STORAGE_KEY_ROUND, node_status};
+use cias_site::NodeIdentity;
 use cias_site::testing::{example_site, example_with};
 
 use super::super::detect::FAULTY_VERSION;
@@ -48,10 +49,15 @@ fn founder() -> Arc<FakeNode> {
     founder_with("4.57.5-1+cias5")
 }
 
+fn take_part(root: &Sysroot, site: &Site) -> Result<()> {
+    let node = Node::example(site.clone()).named(ME, [10, 254, 0, 1]);
+    key_rounds::take_part(&node.on(root.clone()))
+}
+
 /// The file that the node's configuration names, after enough passes of its agent for all rounds.
 fn key_file_after_rounds(root: &Sysroot, site: &Site) -> KeyFile {
     for _ in 0..5 {
-        key_rounds::take_part(root, site, ME).unwrap();
+        take_part(root, site).unwrap();
     }
     KeyFile::configured(root).unwrap().unwrap()
 }
@@ -102,7 +108,7 @@ fn a_new_cluster_requires_a_random_key_from_the_start_if_its_moosefs_is_ours() {
 fn an_upgraded_cluster_requires_the_key_once_its_mount_is_replaced() {
     let world = founder_with(FAULTY_VERSION);
     let (root, site) = (world.tree.root(), example_site());
-    key_rounds::take_part(&root, &site, ME).unwrap();
+    take_part(&root, &site).unwrap();
     assert!(naming_files(&root).is_empty() && !root.exists(KEY_FILE));
 
     let guests_disk = root.path("/proc/4711/fd/4");
@@ -230,7 +236,7 @@ fn a_node_keeps_its_key_while_the_clusters_is_damaged_or_out_of_reach() {
 
     for damaged in [String::new(), format!("send {key}"), key.clone()] {
         put(&root.path(STORAGE_KEY_ROUND), damaged);
-        let error = key_rounds::take_part(&root, &site, ME).unwrap_err();
+        let error = take_part(&root, &site).unwrap_err();
         let message = format!("{error:#}");
         assert!(message.contains("is damaged") && !message.contains(&key));
         assert_eq!(provision(&world, true), [""; 0]);

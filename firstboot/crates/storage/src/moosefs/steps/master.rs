@@ -18,7 +18,7 @@ use super::super::daemon::{MfsDaemon, lock_metadata_server};
 use super::super::decide::{MetadataSource, choose_metadata_source};
 use super::super::dialect::Dialect;
 use super::super::{MFS_DATA_DIR, auth, metadata, restore, shutdown, web};
-use super::{MooseFsStep, StepContext, require_master_hostname};
+use super::{MooseFsNode, MooseFsStep, require_master_hostname};
 use crate::moosefs::creation;
 use crate::moosefs::history::data_path;
 
@@ -32,13 +32,13 @@ pub(super) const RUN_METADATA_SERVER: MooseFsStep = MooseFsStep {
     apply,
 };
 
-fn is_web_view_listening(node: &StepContext) -> bool {
+fn is_web_view_listening(node: &MooseFsNode) -> bool {
     node.probe
         .is_port_open(web::PROBE_ADDRESS, web::WEB_VIEW_PORT)
 }
 
 /// Waits until this node holds the VIP, at which all nodes look for the metadata server.
-fn wait_for_vip(node: &StepContext, system: &System) -> Result<()> {
+fn wait_for_vip(node: &MooseFsNode, system: &System) -> Result<()> {
     let vip = node.site.network.vip;
     // A failed query is retried. If it keeps failing, the final check reports why.
     let has_vip = || node.probe.has_address(vip).unwrap_or(false);
@@ -48,7 +48,7 @@ fn wait_for_vip(node: &StepContext, system: &System) -> Result<()> {
     require_vip(node, system)
 }
 
-fn require_vip(node: &StepContext, system: &System) -> Result<()> {
+fn require_vip(node: &MooseFsNode, system: &System) -> Result<()> {
     let vip = node.site.network.vip;
     if node.probe.has_address(vip)? {
         return Ok(());
@@ -62,7 +62,7 @@ fn require_vip(node: &StepContext, system: &System) -> Result<()> {
 
 /// Waits for the VIP. If it does not come, stops a running metadata server, because only the Master
 /// may run one.
-fn wait_for_vip_or_stop_server(node: &StepContext, system: &System) -> Result<()> {
+fn wait_for_vip_or_stop_server(node: &MooseFsNode, system: &System) -> Result<()> {
     let result = wait_for_vip(node, system);
     if result.is_err()
         && !role::is_voting(&system.root)
@@ -73,7 +73,7 @@ fn wait_for_vip_or_stop_server(node: &StepContext, system: &System) -> Result<()
     result
 }
 
-fn start_metadata_server(node: &StepContext, dialect: &Dialect, system: &System) -> Result<()> {
+fn start_metadata_server(node: &MooseFsNode, dialect: &Dialect, system: &System) -> Result<()> {
     require_master_hostname(&system.root, node.site.network.vip)?;
     wait_for_vip(node, system)?;
 
@@ -110,7 +110,7 @@ fn start_metadata_server(node: &StepContext, dialect: &Dialect, system: &System)
 }
 
 /// Creates an empty file system, after recording that in the cluster.
-fn create_empty_file_system(node: &StepContext, dialect: &Dialect, system: &System) -> Result<()> {
+fn create_empty_file_system(node: &MooseFsNode, dialect: &Dialect, system: &System) -> Result<()> {
     let root = &system.root;
     // This must precede the record: a record without this marker means that nobody authenticates.
     if dialect.can_authenticate {
@@ -144,7 +144,7 @@ fn set_aside_leftovers(system: &System) -> Result<()> {
     Ok(())
 }
 
-fn check(node: &StepContext, _: &Dialect, system: &System) -> Result<StepFinding> {
+fn check(node: &MooseFsNode, _: &Dialect, system: &System) -> Result<StepFinding> {
     let mut finding = StepFinding::done();
     let vip = node.site.network.vip;
     if !node.probe.has_address(vip)? {
@@ -171,7 +171,7 @@ fn check(node: &StepContext, _: &Dialect, system: &System) -> Result<StepFinding
     Ok(finding)
 }
 
-fn apply(node: &StepContext, dialect: &Dialect, system: &System) -> Result<Vec<String>> {
+fn apply(node: &MooseFsNode, dialect: &Dialect, system: &System) -> Result<Vec<String>> {
     wait_for_vip_or_stop_server(node, system)?;
     match MfsDaemon::Master.pending_action(system)? {
         Some("start") => start_metadata_server(node, dialect, system)?,

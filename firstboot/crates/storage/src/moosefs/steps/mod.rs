@@ -29,6 +29,7 @@ mod tests;
 mod upgrade_tests;
 
 use std::net::{Ipv4Addr, SocketAddrV4};
+use std::ops::Deref;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -36,7 +37,8 @@ use anyhow::Result;
 use cias_cluster::mismatch;
 use cias_host::system::{Sysroot, System};
 use cias_host::{hosts, interfaces};
-use cias_site::{NodeIdentity, Site};
+use cias_site::Site;
+use cias_state::node::Node;
 use cias_state::role::MasterRole;
 use cias_state::shared_storage::SharedStorage;
 use cias_state::step::{Step, StepFinding};
@@ -98,20 +100,26 @@ impl NodeProbe for RealProbe {
     }
 }
 
-/// What all steps know of this node.
+/// This node, with the Master role for which the steps were listed.
 #[derive(Clone)]
-struct StepContext {
-    site: Site,
-    identity: NodeIdentity,
+struct MooseFsNode {
+    node: Node,
     role: MasterRole,
     probe: Arc<dyn NodeProbe>,
 }
 
-impl StepContext {
-    fn new(site: &Site, identity: &NodeIdentity, role: MasterRole) -> Self {
+impl Deref for MooseFsNode {
+    type Target = Node;
+
+    fn deref(&self) -> &Node {
+        &self.node
+    }
+}
+
+impl MooseFsNode {
+    fn new(node: &Node, role: MasterRole) -> Self {
         Self {
-            site: site.clone(),
-            identity: identity.clone(),
+            node: node.clone(),
             role,
             probe: Arc::new(RealProbe),
         }
@@ -127,13 +135,13 @@ impl StepContext {
 /// A step that is run only if a dialect of `MooseFS` is installed.
 struct MooseFsStep {
     name: &'static str,
-    check: fn(&StepContext, &Dialect, &System) -> Result<StepFinding>,
-    apply: fn(&StepContext, &Dialect, &System) -> Result<Vec<String>>,
+    check: fn(&MooseFsNode, &Dialect, &System) -> Result<StepFinding>,
+    apply: fn(&MooseFsNode, &Dialect, &System) -> Result<Vec<String>>,
 }
 
 /// Adapts a [`MooseFsStep`] to [`Step`] by detecting the dialect.
 struct StepAdapter {
-    node: StepContext,
+    node: MooseFsNode,
     inner: MooseFsStep,
     /// Only the first step warns that `MooseFS` is not installed.
     is_first: bool,
@@ -143,7 +151,7 @@ impl StepAdapter {
     /// After `cias end-services`, the start of a daemon lets the node vote again. A site without
     /// `MooseFS` starts none.
     fn must_resume_services(&self, root: &Sysroot) -> bool {
-        let has_moosefs = SharedStorage::of(root, &self.node.site).has_moosefs();
+        let has_moosefs = self.node.storage().has_moosefs();
         self.is_first && !has_moosefs && daemon::services_were_stopped(root)
     }
 }
@@ -154,7 +162,7 @@ impl Step for StepAdapter {
     }
 
     fn check(&self, system: &System) -> Result<StepFinding> {
-        let storage = SharedStorage::of(&system.root, &self.node.site);
+        let storage = self.node.storage();
         if let Some(dialect) = detect::installed_dialect(&system.root)? {
             let mut finding = (self.inner.check)(&self.node, dialect, system)?;
             if self.is_first && matches!(storage, SharedStorage::KeptMooseFs { .. }) {
@@ -199,11 +207,11 @@ impl Step for StepAdapter {
 }
 
 /// The `MooseFS` steps of one node, in order.
-pub fn steps(site: &Site, identity: &NodeIdentity, role: MasterRole) -> Vec<Box<dyn Step>> {
-    steps_for(&StepContext::new(site, identity, role))
+pub fn steps(node: &Node, role: MasterRole) -> Vec<Box<dyn Step>> {
+    steps_for(&MooseFsNode::new(node, role))
 }
 
-fn steps_for(node: &StepContext) -> Vec<Box<dyn Step>> {
+fn steps_for(node: &MooseFsNode) -> Vec<Box<dyn Step>> {
     let mut steps = vec![files::WRITE_CONFIG, daemons::RUN_DAEMONS];
     if node.role.is_master() {
         steps.push(master::RUN_METADATA_SERVER);

@@ -14,7 +14,7 @@ use cias_state::step::StepFinding;
 use super::super::dialect::Dialect;
 use super::super::mount_point::{self, MFS_MOUNT_POINT, MountState, mount_state};
 use super::super::{MASTER_HOSTNAME, direct_io, locality, noexec, old_mount, open_mounts};
-use super::{MooseFsStep, StepContext, protect, require_master_hostname};
+use super::{MooseFsNode, MooseFsStep, protect, require_master_hostname};
 use crate::moosefs::protocol;
 
 /// How often a node that has just found its Master tries to reach the metadata server: for 20 s if
@@ -33,13 +33,13 @@ pub(super) const MOUNT_MOOSEFS: MooseFsStep = MooseFsStep {
 
 /// Whether the process behind the mount has exited. Probes only while a metadata server answers,
 /// because otherwise even an intact mount would block.
-pub(super) fn is_mount_dead(node: &StepContext, system: &System) -> bool {
+pub(super) fn is_mount_dead(node: &MooseFsNode, system: &System) -> bool {
     node.is_server_up() && node.probe.is_mount_dead(&system.root.path(MFS_MOUNT_POINT))
 }
 
 /// Whether an old mount can be replaced now. Without a metadata server it
 /// could not be mounted again.
-fn can_replace_old_mount(node: &StepContext, system: &System) -> bool {
+fn can_replace_old_mount(node: &MooseFsNode, system: &System) -> bool {
     old_mount::can_be_replaced(&system.root) && node.is_server_up()
 }
 
@@ -73,7 +73,7 @@ pub(super) fn succeeds_within(
 }
 
 /// Waits until the metadata server answers.
-pub(super) fn wait_for_metadata_server(node: &StepContext, system: &System) -> Result<()> {
+pub(super) fn wait_for_metadata_server(node: &MooseFsNode, system: &System) -> Result<()> {
     let vip = node.site.network.vip;
     if succeeds_within(system.runner, SERVER_ATTEMPTS, || node.is_server_up())? {
         return Ok(());
@@ -85,7 +85,7 @@ pub(super) fn wait_for_metadata_server(node: &StepContext, system: &System) -> R
     )))
 }
 
-fn mount(node: &StepContext, dialect: &Dialect, system: &System) -> Result<()> {
+fn mount(node: &MooseFsNode, dialect: &Dialect, system: &System) -> Result<()> {
     // Bind to the node's own address, on the Master too: connections from the VIP break when it
     // moves.
     let common = format!(
@@ -93,7 +93,7 @@ fn mount(node: &StepContext, dialect: &Dialect, system: &System) -> Result<()> {
         protocol::MASTER_CLIENT_PORT,
         node.identity.address
     );
-    let label = locality::own_label(dialect, &node.site, &node.identity);
+    let label = locality::own_label(dialect, node);
     let own_copies_first = label.map(|label| format!("mfspreflabels={label}"));
     let mut options = vec![common.as_str(), old_mount::RETRY_FOREVER];
     options.extend(dialect.mount_options);
@@ -125,7 +125,7 @@ fn mount(node: &StepContext, dialect: &Dialect, system: &System) -> Result<()> {
     )))
 }
 
-pub(super) fn check(node: &StepContext, _: &Dialect, system: &System) -> Result<StepFinding> {
+pub(super) fn check(node: &MooseFsNode, _: &Dialect, system: &System) -> Result<StepFinding> {
     match mount_state(&system.root) {
         MountState::MooseFs if is_mount_dead(node, system) => {
             return Ok(StepFinding::todo(format!(
@@ -162,7 +162,7 @@ pub(super) fn check(node: &StepContext, _: &Dialect, system: &System) -> Result<
     })
 }
 
-fn apply(node: &StepContext, dialect: &Dialect, system: &System) -> Result<Vec<String>> {
+fn apply(node: &MooseFsNode, dialect: &Dialect, system: &System) -> Result<Vec<String>> {
     if mount_state(&system.root) == MountState::MooseFs {
         if is_mount_dead(node, system) {
             mount_point::detach(system)?;

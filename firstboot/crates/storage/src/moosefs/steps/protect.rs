@@ -89,13 +89,11 @@ mod tests {
     use std::sync::Arc;
 
     use cias_host::testing::assert_fails;
-    use cias_site::testing::example_site;
 
     use super::*;
     use crate::moosefs::dialect::{ALL_DIALECTS, V1_6};
-    use crate::moosefs::steps::StepContext;
     use crate::moosefs::steps::mount::MOUNT_MOOSEFS;
-    use crate::moosefs::steps::testing::{FakeNode, fake_node, fake_runner};
+    use crate::moosefs::steps::testing::{FakeNode, context, fake_node, fake_runner};
 
     /// Runs the step as the engine does. Returns what it planned and the commands.
     fn run(world: &Arc<FakeNode>) -> Result<Vec<String>> {
@@ -166,14 +164,7 @@ mod tests {
     #[test]
     fn the_mount_step_checks_the_protection_again() {
         let world = fake_node(&V1_6);
-        let site = example_site();
-        let identity = site.founder_identity(None);
-        let node = StepContext {
-            site,
-            identity,
-            role: cias_state::role::MasterRole::Founder,
-            probe: world.clone(),
-        };
+        let node = context(&world, cias_state::role::MasterRole::Founder);
         fs::create_dir_all(world.tree.root().path("/mnt/mfs/a")).unwrap();
         let fake = fake_runner(&world);
         let system = fake.on(world.tree.root());

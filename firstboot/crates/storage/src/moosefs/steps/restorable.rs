@@ -14,7 +14,7 @@ use cias_host::wait::Wait;
 use cias_platform::init;
 use cias_state::step::StepFinding;
 
-use super::{MooseFsStep, StepContext};
+use super::{MooseFsNode, MooseFsStep};
 use crate::moosefs::daemon::{MfsDaemon, lock_metadata_server};
 use crate::moosefs::dialect::Dialect;
 use crate::moosefs::metadata::{self, file_version, is_restorable};
@@ -60,7 +60,7 @@ fn restart_to_save_changes(system: &System) -> Result<()> {
     MfsDaemon::Master.start(system)
 }
 
-fn check_first_changes(_: &StepContext, _: &Dialect, system: &System) -> Result<StepFinding> {
+fn check_first_changes(_: &MooseFsNode, _: &Dialect, system: &System) -> Result<StepFinding> {
     let mut finding = StepFinding::done();
     if !has_changes(system)? {
         finding.todo.push(
@@ -76,7 +76,7 @@ fn check_first_changes(_: &StepContext, _: &Dialect, system: &System) -> Result<
     Ok(finding)
 }
 
-fn save_first_changes(_: &StepContext, _: &Dialect, system: &System) -> Result<Vec<String>> {
+fn save_first_changes(_: &MooseFsNode, _: &Dialect, system: &System) -> Result<Vec<String>> {
     if !has_changes(system)? {
         restart_to_save_changes(system)?;
     }
@@ -92,7 +92,7 @@ pub(super) const FETCH_METADATA: MooseFsStep = MooseFsStep {
     apply: fetch_metadata,
 };
 
-fn check_fetched(_: &StepContext, _: &Dialect, system: &System) -> Result<StepFinding> {
+fn check_fetched(_: &MooseFsNode, _: &Dialect, system: &System) -> Result<StepFinding> {
     if is_restorable(file_version(&system.root, metadata::METALOGGER_FILE)?) {
         return Ok(StepFinding::done());
     }
@@ -101,7 +101,7 @@ fn check_fetched(_: &StepContext, _: &Dialect, system: &System) -> Result<StepFi
     ))
 }
 
-fn fetch_metadata(_: &StepContext, _: &Dialect, system: &System) -> Result<Vec<String>> {
+fn fetch_metadata(_: &MooseFsNode, _: &Dialect, system: &System) -> Result<Vec<String>> {
     // The metalogger fetches when it connects, and after that only once an hour.
     MfsDaemon::Metalogger.control_unless_held(system, "restart")?;
 

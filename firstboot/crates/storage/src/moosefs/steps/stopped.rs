@@ -3,10 +3,10 @@
 
 use anyhow::Result;
 use cias_host::system::System;
-use cias_site::{NodeIdentity, Site};
+use cias_state::node::Node;
 use cias_state::role::MasterRole;
 
-use super::{StepContext, daemons, first_disk, mount};
+use super::{MooseFsNode, daemons, first_disk, mount};
 use crate::moosefs::daemon::{MfsDaemon, services_were_stopped};
 use crate::moosefs::{detect, open_mounts};
 
@@ -15,16 +15,11 @@ use crate::moosefs::{detect, open_mounts};
 ///
 /// The metadata server counts only on the node with the VIP, and the mount only while a metadata
 /// server answers. Otherwise they could not be brought back now.
-pub fn needed_repairs(
-    site: &Site,
-    identity: &NodeIdentity,
-    role: MasterRole,
-    system: &System,
-) -> Result<Vec<String>> {
-    repairs_for(&StepContext::new(site, identity, role), system)
+pub fn needed_repairs(node: &Node, role: MasterRole, system: &System) -> Result<Vec<String>> {
+    repairs_for(&MooseFsNode::new(node, role), system)
 }
 
-pub(super) fn repairs_for(node: &StepContext, system: &System) -> Result<Vec<String>> {
+pub(super) fn repairs_for(node: &MooseFsNode, system: &System) -> Result<Vec<String>> {
     let Some(dialect) = detect::installed_dialect(&system.root)? else {
         return Ok(Vec::new());
     };

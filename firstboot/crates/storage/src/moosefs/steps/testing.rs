@@ -422,18 +422,12 @@ pub(super) fn run_steps(
     is_master: bool,
     fake: &Fake,
 ) -> Result<Vec<String>> {
-    let site = example_site();
     let role = if is_master {
         MasterRole::Founder
     } else {
         MasterRole::NotMaster
     };
-    let node = StepContext {
-        identity: site.founder_identity(None),
-        site,
-        role,
-        probe: world.clone(),
-    };
+    let node = context(world, role);
 
     let system = fake.on(world.tree.root());
     let protect: Box<dyn Step> = Box::new(ProtectMountPoint);
@@ -499,4 +493,13 @@ pub(crate) fn set_web_view_lock_holder(root: &Sysroot, process: Option<u32>) {
         )
     });
     fs::write(root.path("/proc/locks"), line.unwrap_or_default()).unwrap();
+}
+
+/// The founder of the example's site, in `world`.
+pub(super) fn context(world: &Arc<FakeNode>, role: MasterRole) -> MooseFsNode {
+    MooseFsNode {
+        node: Node::example(example_site()).on(world.tree.root()),
+        role,
+        probe: world.clone(),
+    }
 }

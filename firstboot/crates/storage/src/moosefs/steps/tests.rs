@@ -16,7 +16,8 @@ use super::super::config_file::ConfigFile;
 use super::super::dialect::{ALL_DIALECTS, V1_6, V3_0, V4};
 use super::super::{MFS_DATA_DIR, metadata};
 use super::testing::{
-    DATA_DISK_MOUNTS, changing_commands, fake_node, fake_runner, provision, reboot, run_steps,
+    DATA_DISK_MOUNTS, changing_commands, context, fake_node, fake_runner, provision, reboot,
+    run_steps,
 };
 use super::*;
 use crate::moosefs::creation;
@@ -31,9 +32,9 @@ fn without_moosefs_there_is_one_warning_and_no_action() {
     fs::write(world.tree.root().path("/var/lib/dpkg/status"), "").unwrap();
     let fake = fake_runner(&world);
     assert_eq!(run_steps(&world, true, &fake).unwrap(), [""; 0]);
-    let site = example_site();
+    let node = Node::example(example_site()).on(world.tree.root());
     let system = fake.on(world.tree.root());
-    let steps = steps(&site, &site.founder_identity(None), MasterRole::Founder);
+    let steps = steps(&node, MasterRole::Founder);
     let warnings: Vec<String> = steps
         .iter()
         .flat_map(|step| step.check(&system).unwrap().warnings)
@@ -156,8 +157,8 @@ fn a_broken_disk_does_not_keep_the_others_from_serving() {
 
             let fake = fake_runner(&world);
             let system = fake.on(root);
-            let site = example_site();
-            let steps = steps(&site, &site.founder_identity(None), MasterRole::Founder);
+            let node = Node::example(example_site()).on(world.tree.root());
+            let steps = steps(&node, MasterRole::Founder);
             let warnings = steps[1].check(&system).unwrap().warnings;
             assert!(
                 warnings.len() == 1 && warnings[0].contains(expected_warning),
@@ -277,15 +278,9 @@ fn a_metadata_server_that_somebody_else_starts_meanwhile_is_left_alone() {
             }
         });
 
-        let site = example_site();
         let root = world.tree.root();
         let system = fake.on(root.clone());
-        let node = StepContext {
-            identity: site.founder_identity(None),
-            site,
-            role: MasterRole::Founder,
-            probe: world.clone(),
-        };
+        let node = context(&world, MasterRole::Founder);
         (master::RUN_METADATA_SERVER.apply)(&node, dialect, &system).unwrap();
         assert_eq!(
             changing_commands(&world, &fake),
@@ -419,13 +414,7 @@ fn a_master_without_python_warns_and_goes_on_without_the_web_view() {
             .iter()
             .any(|line| line.contains("mfscgiserv"))
     };
-    let site = example_site();
-    let node = StepContext {
-        identity: site.founder_identity(None),
-        site,
-        role: MasterRole::Founder,
-        probe: world.clone(),
-    };
+    let node = context(&world, MasterRole::Founder);
 
     assert!(!starts_web_view());
     let finding =
@@ -517,13 +506,7 @@ fn stopped_services_are_reported_unless_stopped_on_purpose() {
     for dialect in ALL_DIALECTS {
         let world = fake_node(dialect);
         provision(&world, true);
-        let site = example_site();
-        let node = StepContext {
-            identity: site.founder_identity(None),
-            site,
-            role: MasterRole::Founder,
-            probe: world.clone(),
-        };
+        let node = context(&world, MasterRole::Founder);
         let lost = || {
             let fake = fake_runner(&world);
             stopped::repairs_for(&node, &fake.on(world.tree.root())).unwrap()

@@ -34,7 +34,7 @@ impl Master {
     fn new(more: &str) -> Self {
         let tree = Tree::from_text("/run/cias/\n/var/lib/cias/\n");
         let mut node = VotingNode::example(tree.root());
-        node.site = example_with(&format!("{GATEWAY}{more}"));
+        node.node.site = example_with(&format!("{GATEWAY}{more}")).into();
         let master = Self {
             tree,
             manager: FailoverManager::new(node, None, FailoverReport::default()),
