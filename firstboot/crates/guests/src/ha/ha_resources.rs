@@ -580,12 +580,7 @@ mod tests {
         files::create_dir(&tree.root().path("/etc/pve/ha/rules.cfg"), 0o755).unwrap();
         let fake = Pve9Fake::default();
 
-        update(
-            &fake.on(tree.root()),
-            &cias_site::testing::example_site(),
-            "n1",
-        )
-        .unwrap_err();
+        update(&fake.on(tree.root()), &n1()).unwrap_err();
         assert_eq!(fake.lines(), [""; 0]);
     }
 
