@@ -5,17 +5,18 @@ use std::net::Ipv4Addr;
 
 use anyhow::Result;
 use cias_host::outcome::ErrorClass;
-use cias_host::system::Sysroot;
+use cias_host::system::{Sysroot, System};
 use cias_platform::network::{self, extra};
 use cias_site::networks::Traffic;
 use cias_site::{NodeIdentity, Site};
 use cias_state::shared_storage::SharedStorage;
 
-use super::links;
+use super::{links, own_addresses};
 use crate::peers;
 
 /// Refuses a `new` site that does not fit the nodes, the guests' bridges or the links of `node`.
-pub fn require_safe(root: &Sysroot, node: &NodeIdentity, old: &Site, new: &Site) -> Result<()> {
+pub fn require_safe(system: &System, node: &NodeIdentity, old: &Site, new: &Site) -> Result<()> {
+    let root = &system.root;
     // A node may have an address that the site file no longer hands out.
     for network in new.networks.iter().filter(|it| it.subnet.is_some()) {
         let mut nodes = new.possible_node_addresses();
@@ -48,6 +49,26 @@ pub fn require_safe(root: &Sysroot, node: &NodeIdentity, old: &Site, new: &Site)
     require_kept_addresses(root, &node.name, node.address, old, new)?;
     for peer in peers::all(root)? {
         require_kept_addresses(root, &peer.name, peer.address, old, new)?;
+        let held = old.other_addresses_of(peer.address);
+        require_no_handover(root, &peer.name, &held, new)?;
+    }
+
+    // This node may not have rebooted since an earlier change.
+    let held = Vec::from_iter(own_addresses(system.runner)?.iter().map(|own| own.address));
+    require_no_handover(root, &node.name, &held, new)
+}
+
+/// The node `name` has its `held` addresses until it reboots, but the routes for `MooseFS` follow
+/// the file at once. They would send it the data for any node that got one of those addresses.
+fn require_no_handover(root: &Sysroot, name: &str, held: &[Ipv4Addr], new: &Site) -> Result<()> {
+    for peer in peers::all(root)?.iter().filter(|peer| peer.name != name) {
+        let wanted = new.other_addresses_of(peer.address);
+        if let Some(address) = wanted.iter().find(|address| held.contains(address)) {
+            return Err(refused(&format!(
+                "{} would get {address}, which {name} still has: first give {name} an unused address, and reboot it",
+                peer.name
+            )));
+        }
     }
     Ok(())
 }

@@ -46,7 +46,12 @@ fn a_new_node_joins_on_the_network_of_the_only_link_or_is_told_why_not() {
 fn an_only_link_off_the_lan_keeps_its_network_and_shows_that_a_node_is_not_off() {
     let tree = two_nodes_with_moved_link();
     assert_fails(
-        changes::require_safe(&tree.root(), &identity(), &site(""), &example_site()),
+        changes::require_safe(
+            &commands().on(tree.root()),
+            &identity(),
+            &site(""),
+            &example_site(),
+        ),
         ErrorClass::Refused,
         "would lose 172.16.0.1",
     );
@@ -87,7 +92,7 @@ fn a_node_that_corosync_reaches_on_a_second_link_is_not_off() {
 #[test]
 fn a_change_must_fit_the_links_the_bridges_and_the_platform() {
     let apply = |tree: &Tree, old: &Site, new: &Site| {
-        changes::require_safe(&tree.root(), &identity(), old, new)
+        changes::require_safe(&commands().on(tree.root()), &identity(), old, new)
     };
     let (one_link, two_links) = (two_nodes_with_one_link(), two_nodes(1));
     let (none, plain) = (example_site(), site(""));
@@ -134,7 +139,7 @@ fn a_peer_is_looked_for_at_the_address_in_its_entry() {
 fn no_node_loses_an_address_that_corosync_or_ceph_uses_even_while_it_is_off() {
     let give_b_its_own = |tree: &Tree, keys: &str| {
         let new = site(&format!("{keys}\n{OWN_ADDRESS_OF_B}"));
-        changes::require_safe(&tree.root(), &identity(), &site(keys), &new)
+        changes::require_safe(&commands().on(tree.root()), &identity(), &site(keys), &new)
     };
     let one_link = two_nodes_with_one_link();
     give_b_its_own(&one_link, "carries = ['migration']").unwrap();
@@ -157,6 +162,31 @@ fn no_node_loses_an_address_that_corosync_or_ceph_uses_even_while_it_is_off() {
         "carries = ['ceph']\n[moosefs]\nenable = false\n[ceph]\nenable = true\n{OWN_ADDRESS_OF_B}"
     ));
     assert_eq!(ceph.ceph_address_of(NODE_B), Ipv4Addr::new(172, 16, 9, 7));
+}
+
+#[test]
+fn no_node_gets_an_address_that_another_still_has() {
+    let tree = two_nodes_with_one_link();
+    // Node `a` has booted with 172.16.0.1.
+    let change = |old: [&str; 2], new: [&str; 2]| {
+        let [old, new] = [old, new].map(|[a, b]| {
+            site(&format!(
+                "carries = ['moosefs']\n\
+                 [[nodes.machine]]\nserial = 'A'\naddress = '{NODE_A}'\nother_addresses = ['172.16.{a}']\n\
+                 [[nodes.machine]]\nserial = 'B'\naddress = '{NODE_B}'\nother_addresses = ['172.16.{b}']"
+            ))
+        });
+        changes::require_safe(&commands().on(tree.root()), &identity(), &old, &new)
+    };
+
+    change(["0.1", "9.2"], ["9.1", "9.3"]).unwrap();
+    for (old, new, wanted) in [
+        (["0.1", "9.2"], ["9.2", "0.1"], "which a still has"),
+        (["0.1", "9.2"], ["9.2", "9.3"], "a would get 172.16.9.2"),
+        (["9.1", "9.2"], ["9.1", "0.1"], "b would get 172.16.0.1"),
+    ] {
+        assert_fails(change(old, new), ErrorClass::Refused, wanted);
+    }
 }
 
 #[test]

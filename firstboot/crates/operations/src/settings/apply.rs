@@ -265,7 +265,7 @@ pub(crate) fn compare_site_file(local_node: &LocalNode, text: &str) -> Result<Si
     site_check::ensure_values_supported(Platform::of(root), "site.toml", &new)?;
     let mut keys = changed_keys(&current, &new)?;
     require_same_role(local_node.system, &current, &new)?;
-    networks::changes::require_safe(root, &local_node.identity, &current, &new)?;
+    networks::changes::require_safe(local_node.system, &local_node.identity, &current, &new)?;
     declared::require_applicable(root, &current, &new)?;
     if !current.moosefs.is_closed() {
         let blocked = noexec::describe_blocked_guests(root, &new)?;
