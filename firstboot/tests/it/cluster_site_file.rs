@@ -100,17 +100,20 @@ fn a_newcomer_whose_entry_differs_from_the_clusters_takes_no_file_and_formats_no
     let serial = serial.trim();
     let entry = |keys: &str| {
         format!(
-            "[disks]\nfirst_setup_only = true\n[[networks]]\nname = 'a'\nvlan = 5\nsubnet = '172.16.0.0/16'\n\
+            "[disks]\nmatch = ['type=ssd']\n[[networks]]\nname = 'a'\nvlan = 5\nsubnet = '172.16.0.0/16'\n\
              [[nodes.machine]]\nserial = '{serial}'\naddress = '10.254.1.1'\n{keys}\n"
         )
     };
     let (ssd, hdd) = ("disks.match = ['type=ssd']", "disks.match = ['type=hdd']");
+    let address = "other_addresses = ['172.16.9.9']";
     for (own, cluster, is_taken) in [
         (ssd, ssd, true),
-        ("", ssd, true),
+        ("", "", true),
+        ("", hdd, false),
         (ssd, hdd, false),
         (ssd, "", false),
-        ("other_addresses = ['172.16.9.9']", "", false),
+        (address, "", false),
+        ("", address, false),
     ] {
         let node = newcomer(&entry(own), &(entry(cluster) + NO_POWER_OFF));
         let (site, status) = run(&node);

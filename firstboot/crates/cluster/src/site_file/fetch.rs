@@ -119,30 +119,20 @@ fn ask(system: &System, node: &NodeRow) -> Result<String> {
     Ok(text.to_owned())
 }
 
-/// Fails if a newcomer's `own` file chooses its disks or its addresses, and the `cluster`'s chooses
-/// others. Either may be the newer one, and a mixture of both could give a disk to the wrong storage.
+/// Fails unless the `cluster`'s file chooses a newcomer's disks and addresses as its `own` does.
+/// Either file may be the newer one. An entry overrides the keys that a newcomer keeps to spare its
+/// disks, and the join has given corosync the addresses of the own file.
 fn require_same_entry(system: &System, own: &Site, cluster: &Site) -> Result<()> {
-    let has_addresses = own
-        .nodes
-        .machine
-        .iter()
-        .any(|it| !it.other_addresses.is_empty());
-    if !has_addresses && !own.has_entry_with_data_disks() && own.disks.zfs_match.is_empty() {
-        return Ok(());
-    }
-
     let facts = ServerFacts::gather_with_rules(&system.root, system.runner, &own.network.ports);
     let hardware = facts.hardware_id();
-    let mine = own.matching_entry(&hardware)?.cloned().unwrap_or_default();
-    let theirs = cluster
-        .matching_entry(&hardware)?
-        .cloned()
-        .unwrap_or_default();
+    let choices = |site: &Site| {
+        let entry = site.matching_entry(&hardware)?.cloned().unwrap_or_default();
+        anyhow::Ok((entry.disks, entry.other_addresses))
+    };
     anyhow::ensure!(
-        (mine.disks.is_empty() || mine.disks == theirs.disks)
-            && (mine.other_addresses.is_empty() || mine.other_addresses == theirs.other_addresses)
-            && (!own.has_entry_with_data_disks() || cluster.has_entry_with_data_disks())
-            && own.disks.zfs_match == cluster.disks.zfs_match,
+        choices(own)? == choices(cluster)?
+            && own.disks.zfs_match == cluster.disks.zfs_match
+            && (cluster.has_entry_with_data_disks() || !own.has_entry_with_data_disks()),
         "the cluster's file gives this server other data disks or addresses than its install media did"
     );
     Ok(())
