@@ -357,8 +357,31 @@ fn a_servers_entry_chooses_its_disks_and_a_server_without_one_formats_none() {
     let (_, warnings) = boot(&machine, &site("Sl"));
     assert_eq!(given_to_ceph(&machine), [""; 0]);
     assert_eq!(take_calls(&machine), [""; 0]);
-    assert!(
-        warnings[0].contains("none matches this server"),
-        "{warnings:?}"
-    );
+    for remedy in ["run `cias disk add /dev/eda`", "make the pool under Disks"] {
+        let is_advice =
+            |it: &String| it.contains("none matches this server") && it.contains(remedy);
+        assert!(warnings.iter().any(is_advice), "{warnings:?}");
+    }
+}
+
+#[test]
+fn the_advice_for_a_server_without_an_entry_brings_its_disk_back() {
+    needs_root!();
+    let site = |serial: &str| {
+        crate::support::node::site_with(&format!(
+            "[[nodes.machine]]\nserial = '{serial}'\ndisks.match = ['serial=eda']\n"
+        ))
+    };
+    let machine = server_with_disks(&["eda"]);
+    for serial in ["Sl", "S1"] {
+        let (_, warnings) = boot(&machine, &site(serial));
+        assert!(
+            warnings[0].contains("`cias disk add /dev/eda`"),
+            "{warnings:?}"
+        );
+    }
+
+    let disks = DataDisks::new(&site("S1")).with_extra_devices(machine.names());
+    let addition = disks.plan_addition(&machine.system(), "/dev/eda", false);
+    assert!(addition.unwrap().describe().contains("is ERASED"));
 }

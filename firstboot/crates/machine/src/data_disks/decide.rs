@@ -337,7 +337,15 @@ fn format_obstacle(disk: &Disk, all: &[Disk], policy: &DataDiskPolicy) -> Option
     } else if let Some(reason) = policy.claimed.get(&disk.path) {
         Some(reason.clone())
     } else if policy.lacks_entry && !disk.is_system_volume() {
-        Some("other servers' entries choose their data disks, and none matches this server: correct nodes.machine, or add an entry".into())
+        // Only a first setup takes disks by itself, so a corrected entry is not enough.
+        let remedy = if policy.is_for_pool(disk, false) {
+            "make the pool under Disks > ZFS".to_owned()
+        } else {
+            format!("run `cias disk add {}`", disk.path.display())
+        };
+        Some(format!(
+            "entries of nodes.machine choose data disks, and none matches this server: correct that, and on an installed node {remedy}"
+        ))
     } else if let Some(reason) = policy.mismatch(disk) {
         Some(reason)
     } else if disk.size > MAX_EXT3_SIZE && !policy.has_large_ext4 {
