@@ -1,6 +1,7 @@
 //! Checks the keys by which one server differs from the others: its addresses and its data disks.
 
 use super::SiteValidator;
+use crate::SystemFilesystem;
 
 impl SiteValidator<'_> {
     pub(super) fn check_other_addresses(&self) {
@@ -32,38 +33,30 @@ impl SiteValidator<'_> {
         if self.findings.has_error("disks") {
             return;
         }
+        let mut has_own_disks = !disks.zfs_match.is_empty();
         for (path, entry) in self.entries_with_path() {
-            let own = &entry.disks;
-            for (key, is_alone) in [
-                (
-                    "zfs_pool",
-                    own.zfs_pool.is_some() && disks.zfs_pool.is_none(),
-                ),
-                (
-                    "zfs_match",
-                    !own.zfs_match.is_empty() && disks.zfs_match.is_empty(),
-                ),
-            ] {
-                if is_alone {
-                    let problem = format!("it replaces disks.{key}, which is not set");
-                    let key = format!("{path}.disks.{key}");
-                    self.findings.report_problem(
-                        &key,
-                        problem,
-                        "set that key too, or remove this one",
-                    );
-                }
+            let report = |key: &str| {
+                let problem = format!("it replaces {key}, which is not set");
+                let fix = "set that key too, or remove this one";
+                self.findings
+                    .report_problem(&format!("{path}.{key}"), problem, fix);
+            };
+            if entry.disks.zfs_pool.is_some() && disks.zfs_pool.is_none() {
+                report("disks.zfs_pool");
             }
+            if !entry.disks.zfs_match.is_empty() && disks.zfs_match.is_empty() {
+                report("disks.zfs_match");
+            }
+            // On a mirror, a later disk may be meant to replace a system disk.
+            has_own_disks |= !entry.disks.is_empty()
+                || entry.filesystem.is_some_and(SystemFilesystem::is_mirror);
         }
 
-        let disks_differ = self.site.has_entry_with_data_disks() || !disks.zfs_match.is_empty();
-        if disks_differ && !disks.first_setup_only {
-            self.findings.report_problem(
-                "disks.first_setup_only",
-                "after a change of disks.zfs_match or nodes.machine.disks, a node would format disks \
-                 that it has spared",
-                "set it to true",
-            );
+        if has_own_disks && !disks.first_setup_only {
+            let problem = "with disks.zfs_match, or an entry's own disks or mirror, a later boot \
+                           could format a disk that is meant for something else";
+            self.findings
+                .report_problem("disks.first_setup_only", problem, "set it to true");
         }
     }
 }
