@@ -256,14 +256,12 @@ fn an_empty_answer_takes_the_default_and_no_is_an_answer() {
 #[test]
 fn the_answers_about_the_gateway_vm_make_a_whole_site() {
     let dir = tempfile::tempdir().unwrap();
-    let options = format!(
-        "--accept-eula --domain example.com --password-hash '$6$salt${}'",
-        "a".repeat(86)
-    );
+    let options = format!("--accept-eula --password-hash '{HASH}'");
     let mut terminal = Terminal::with(dir.path(), &options);
 
     for (prompt, answer) in [
-        ("mail address: ", "a@example.com\r"),
+        ("mail address: ", "a@office.example\r"),
+        ("[office.example]: ", "\r"),
         ("servers' gateway", "10.0.0.254/8\r"),
         ("[cluster]: ", "\r"),
         ("[smallest]: ", "\r"),
@@ -288,6 +286,7 @@ fn the_answers_about_the_gateway_vm_make_a_whole_site() {
         ("is down [none]: ", "192.0.2.12\r"),
         ("account admin: ", "hunter2Kq7 long\r"),
         ("Once more: ", "hunter2Kq7 long\r"),
+        ("[cluster.office.example]: ", "\r"),
         ("MooseFS's view [", "\r"),
         ("or never [never]: ", "\r"),
         ("or never [ups]: ", "\r"),
@@ -310,6 +309,7 @@ fn the_answers_about_the_gateway_vm_make_a_whole_site() {
             .is_some_and(|hash| hash != site.site.root_password_hash)
     );
 
+    assert_eq!(site.site.domain, "cluster.office.example");
     let gateway = site.gateway.unwrap();
     let found = [
         gateway.proxmox_address,

@@ -39,11 +39,6 @@ const MAIL_QUESTION: InitQuestion = InitQuestion {
     prompt: "The administrator's mail address",
     default: None,
 };
-const DOMAIN_QUESTION: InitQuestion = InitQuestion {
-    option: "--domain",
-    prompt: "The DNS domain of the nodes, which cannot change later",
-    default: None,
-};
 const GATEWAY_QUESTION: InitQuestion = InitQuestion {
     option: "--gateway",
     prompt: "The servers' gateway with the prefix of its network, such as 192.168.1.1/24",
@@ -67,11 +62,8 @@ const REPOSITORY_QUESTION: InitQuestion = InitQuestion {
 const LICENCE_PROMPT: &str = "Have you read and do you accept the licence of Proxmox VE? (yes/no) ";
 
 /// The values that only the user knows. One that is not given is empty, and becomes a finding.
-#[expect(clippy::struct_excessive_bools, reason = "each is an answer")]
 pub(crate) struct SiteAnswers {
     pub(crate) domain: String,
-    /// Whether the user has named the domain, or was asked for it.
-    pub(crate) is_domain_chosen: bool,
     pub(crate) mail: String,
     pub(crate) root_hash: String,
     /// `None` leaves the keys to the answer file.
@@ -154,14 +146,16 @@ fn resolve_all(
     } else {
         String::new()
     };
-    let domain = questions.answer(
-        &InitQuestion {
-            default: Some(&domain::propose(&mail, args.gateway_vm.is_wanted())),
-            ..DOMAIN_QUESTION
-        },
-        args.domain.as_deref(),
-        domain_parser(target),
-    )?;
+    let resolve_domain = |has_gateway_vm| {
+        domain::resolve(
+            questions,
+            args.domain.as_deref(),
+            &mail,
+            has_gateway_vm,
+            target,
+        )
+    };
+    resolve_domain(args.gateway_vm.is_wanted())?;
     let mut addresses = resolve_network(questions, args)?;
     let lan = args.lan.resolve(questions, addresses.router())?;
     let cluster_names = args.names.resolve(questions, &mut addresses)?;
@@ -176,6 +170,8 @@ fn resolve_all(
         args.gateway_vm
             .resolve(questions, addresses.lan(), hashes.gateway_admin.clone())?
     };
+    // A person who has chosen a gateway VM since the first question gets another.
+    let domain = resolve_domain(gateway.is_some())?;
     let admin_networks = admin_networks::resolve(
         questions,
         args.admin_networks.as_deref(),
@@ -188,7 +184,6 @@ fn resolve_all(
 
     Ok(SiteAnswers {
         domain,
-        is_domain_chosen: args.domain.is_some() || questions.is_interactive(),
         mail,
         root_hash,
         ssh_keys,
@@ -281,15 +276,6 @@ fn mail_parser(target: &SiteTarget) -> TextParser {
         values::mail_or_local
     } else {
         values::mail
-    }
-}
-
-/// Only the installer that takes an answer file accepts a domain of one label.
-fn domain_parser(target: &SiteTarget) -> TextParser {
-    if installer::of(target.family.platform()).takes_answer_file {
-        values::node_domain
-    } else {
-        values::domain
     }
 }
 
@@ -399,7 +385,13 @@ fn validate_options(args: &InitArgs, target: &SiteTarget) -> Result<()> {
     let names = &target.names;
     MAIL_QUESTION.validate(args.mail.as_deref(), mail_parser(target))?;
     login_keys::resolve(&Prompter::Unattended, args.ssh_key.as_deref(), target)?;
-    DOMAIN_QUESTION.validate(args.domain.as_deref(), domain_parser(target))?;
+    domain::resolve(
+        &Prompter::Unattended,
+        args.domain.as_deref(),
+        "",
+        false,
+        target,
+    )?;
     GATEWAY_QUESTION.validate(args.gateway.as_deref(), SiteAddresses::for_gateway)?;
     let filesystem = Prompter::Unattended.answer(
         &disk::FILESYSTEM_QUESTION,

@@ -50,10 +50,10 @@ pub struct InitArgs {
     /// The administrator's mail address
     #[arg(long, value_name = "ADDRESS")]
     pub mail: Option<String>,
-    /// The DNS domain of the nodes, which is permanent [default: that of the mail address]
+    /// The DNS domain of the nodes, which is permanent [default: cluster.DOMAIN of the mail address]
     ///
-    /// For a provider's address, as at gmail.com, the default is home.arpa. With --gateway-vm it is
-    /// cluster.DOMAIN, because that VM answers for all names in the domain.
+    /// A person is offered DOMAIN itself, unless a gateway VM would serve it. For a provider's
+    /// address, as at gmail.com, the default is home.arpa.
     #[arg(long, value_name = "DOMAIN")]
     pub domain: Option<String>,
     /// The servers' default gateway, with the prefix length of their network

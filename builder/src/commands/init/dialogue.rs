@@ -37,8 +37,8 @@ pub(crate) struct Dialogue {
     asks_details: Cell<bool>,
     /// A line for each detail that got its default.
     summary: RefCell<Vec<String>>,
-    /// The answers by option, and the hashes of passwords by prompt.
-    answers: RefCell<BTreeMap<&'static str, String>>,
+    /// The answers and the hashes of passwords, by prompt.
+    answers: RefCell<BTreeMap<String, String>>,
 }
 
 impl Dialogue {
@@ -58,7 +58,7 @@ impl Dialogue {
     ) -> Result<T> {
         let InitQuestion { option, prompt, .. } = *question;
         let parse = |text: &str| parse(text).or_else(|_| parse(&respell(option, text)));
-        if let Some(Ok(value)) = self.answers.borrow().get(option).map(|text| parse(text)) {
+        if let Some(Ok(value)) = self.answers.borrow().get(prompt).map(|text| parse(text)) {
             return Ok(value);
         }
 
@@ -72,14 +72,14 @@ impl Dialogue {
             return Ok(value);
         }
 
-        let prompt = match question.default {
+        let line = match question.default {
             Some(default) => format!("{prompt} [{default}]: "),
             None => format!("{prompt}: "),
         };
-        let (text, value) = ask(&prompt, question.default.unwrap_or_default(), |text| {
+        let (text, value) = ask(&line, question.default.unwrap_or_default(), |text| {
             Ok((text.to_owned(), parse(text)?))
         })?;
-        self.answers.borrow_mut().insert(option, text);
+        self.answers.borrow_mut().insert(prompt.to_owned(), text);
         Ok(value)
     }
 
@@ -88,7 +88,9 @@ impl Dialogue {
             return Ok(hash.clone());
         }
         let hash = ask_password(&self.terminal, prompt)?;
-        self.answers.borrow_mut().insert(prompt, hash.clone());
+        self.answers
+            .borrow_mut()
+            .insert(prompt.to_owned(), hash.clone());
         Ok(hash)
     }
 

@@ -1,6 +1,11 @@
-//! The DNS domain that a new site gets unless the user names one. Pure.
+//! The DNS domain of a new site.
 
+use anyhow::Result;
+use cias_platform::installer;
 use cias_site::values;
+
+use super::questions::{InitQuestion, Prompter};
+use crate::source::site_fit::SiteTarget;
 
 /// Reserved for private networks (RFC 8375).
 const PRIVATE_DOMAIN: &str = "home.arpa";
@@ -13,9 +18,37 @@ const MAIL_PROVIDERS: &str = "126 163 aol att btinternet comcast fastmail free g
     hey hotmail icloud libero live mac mail mailbox me msn naver orange outlook pm posteo proton \
     protonmail qq seznam t-online tuta tutanota verizon web yahoo yandex ymail zoho";
 
-/// The domain of `mail`, if that seems to be the user's own. A gateway VM answers for all names in
-/// the nodes' domain, and would hide the user's other hosts, so it gets one below that.
-pub(super) fn propose(mail: &str, has_gateway_vm: bool) -> String {
+/// The domain that is `given` or chosen. A gateway VM serves it, and may hide the user's other hosts
+/// in it. A script may add one to the file, and nobody confirms its domain.
+pub(super) fn resolve(
+    questions: &Prompter,
+    given: Option<&str>,
+    mail: &str,
+    has_gateway_vm: bool,
+    target: &SiteTarget,
+) -> Result<String> {
+    let question = InitQuestion {
+        option: "--domain",
+        prompt: if has_gateway_vm {
+            "A DNS domain for the gateway VM to serve, without other hosts, which cannot change later"
+        } else {
+            "The DNS domain of the nodes, which cannot change later"
+        },
+        default: Some(&propose(
+            mail,
+            has_gateway_vm || !questions.is_interactive(),
+        )),
+    };
+    // Only the installer that takes an answer file accepts a domain of one label.
+    if installer::of(target.family.platform()).takes_answer_file && !has_gateway_vm {
+        questions.answer(&question, given, values::node_domain)
+    } else {
+        questions.answer(&question, given, values::domain)
+    }
+}
+
+/// The domain of `mail` or one below it, if that seems to be the user's own.
+fn propose(mail: &str, wants_subdomain: bool) -> String {
     let (_, domain) = mail.rsplit_once('@').unwrap_or_default();
     let Ok(domain) = values::domain(domain) else {
         return PRIVATE_DOMAIN.to_owned();
@@ -24,7 +57,7 @@ pub(super) fn propose(mail: &str, has_gateway_vm: bool) -> String {
     let (label, _) = domain.split_once('.').unwrap_or_default();
     if MAIL_PROVIDERS.split(' ').any(|provider| provider == label) {
         PRIVATE_DOMAIN.to_owned()
-    } else if has_gateway_vm && domain != EXAMPLE_DOMAIN {
+    } else if wants_subdomain && domain != EXAMPLE_DOMAIN {
         format!("cluster.{domain}")
     } else {
         domain
@@ -35,7 +68,7 @@ pub(super) fn propose(mail: &str, has_gateway_vm: bool) -> String {
 mod tests {
     #[test]
     fn only_a_domain_of_the_users_own_is_proposed() {
-        for (mail, has_gateway_vm, wanted) in [
+        for (mail, wants_subdomain, wanted) in [
             ("ops@Office.example", false, "office.example"),
             ("ops@office.example", true, "cluster.office.example"),
             ("ops@example.com", true, "example.com"),
@@ -46,7 +79,7 @@ mod tests {
             ("root@domain.tld", false, "home.arpa"),
             ("", false, "home.arpa"),
         ] {
-            assert_eq!(super::propose(mail, has_gateway_vm), wanted, "{mail}");
+            assert_eq!(super::propose(mail, wants_subdomain), wanted, "{mail}");
         }
     }
 }

@@ -143,7 +143,6 @@ mod tests {
         let mut addresses = SiteAddresses::for_gateway(gateway).unwrap();
         SiteAnswers {
             domain: "example.com".into(),
-            is_domain_chosen: true,
             lan: Vec::new(),
             mail: "a@example.com".into(),
             root_hash: format!("$6$salt${}", "a".repeat(86)),

@@ -93,7 +93,7 @@ pub fn run(args: &mut InitArgs) -> Result<()> {
         return Err(unfinished_site_error(args, &given, &findings));
     }
 
-    if !given.is_domain_chosen {
+    if args.domain.is_none() {
         log::info!(
             "the nodes' domain will be {} for good, unless you change site.domain now",
             given.domain

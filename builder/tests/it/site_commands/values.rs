@@ -180,3 +180,15 @@ fn a_script_names_the_vlan_and_the_servers_and_is_told_its_domain() {
         assert!(!empty.path().join("site.toml").exists());
     }
 }
+
+#[test]
+fn a_script_gets_a_domain_below_that_of_its_mail_address() {
+    let dir = tempfile::tempdir().unwrap();
+    let options = ["--password-hash", HASH, "--mail", "a@office.example"];
+    builder(
+        dir.path(),
+        &[&["init", "--accept-eula"], &options[..]].concat(),
+    );
+    let site = cias_site::load(&dir.path().join("site.toml")).unwrap().site;
+    assert_eq!(site.site.domain, "cluster.office.example");
+}
