@@ -292,11 +292,8 @@ impl SitePlan {
             let own = site.for_server(Some(entry));
             text += &server.line(&self.founder, &own);
             if entry.filesystem.is_some() {
-                let _ = writeln!(
-                    text,
-                    "          its system gets {}",
-                    family.system_filesystem(&own)
-                );
+                let filesystem = family.system_filesystem(&own);
+                let _ = writeln!(text, "          its system gets {filesystem}");
             }
             if !entry.disks.is_empty() {
                 let _ = writeln!(text, "          its data: {}", describe_data_disks(&own));

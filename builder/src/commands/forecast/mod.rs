@@ -125,10 +125,8 @@ pub(crate) fn run(args: &MatchArgs) -> Result<()> {
     }
     if loaded.site.disks.zfs_pool.is_some() {
         // Each server has a pool of its own.
-        machines
-            .chunks(1)
-            .for_each(|it| warn_of_mixed_disks(it, true));
         for machine in machines.iter().filter(|it| it.refusal.is_none()) {
+            warn_of_mixed_disks(std::slice::from_ref(machine), true);
             if !machine.data.iter().any(|disk| disk.zfs_pool) {
                 log::warn!("{}: no disk would go into a new ZFS pool", machine.facts);
             }
@@ -178,11 +176,8 @@ fn warn_of_missing_storage(machines: &[ServerForecast], site: &Site) {
 fn warn_of_mixed_disks(machines: &[ServerForecast], in_zfs_pool: bool) {
     let example = |rotational: bool| {
         machines.iter().find_map(|machine| {
-            let mut used = machine
-                .data
-                .iter()
-                .filter(|disk| disk.is_used() && disk.zfs_pool == in_zfs_pool);
-            let disk = used.find(|disk| disk.rotational == rotational)?;
+            let mut used = machine.data.iter().filter(|disk| disk.is_used());
+            let disk = used.find(|it| it.zfs_pool == in_zfs_pool && it.rotational == rotational)?;
             Some(format!("{}: {}", machine.facts, disk.name))
         })
     };

@@ -9,6 +9,17 @@ use toml_edit::Value;
 
 use super::questions::{InitQuestion, Prompter};
 
+const VLAN_QUESTION: InitQuestion = InitQuestion {
+    option: "--vlan",
+    prompt: "The LAN's VLAN if it is tagged, which cannot change later",
+    default: Some("none"),
+};
+const NTP_QUESTION: InitQuestion = InitQuestion {
+    option: "--ntp",
+    prompt: "The time servers, with commas between them",
+    default: Some("default"),
+};
+
 #[derive(Args, Default)]
 pub(crate) struct LanArgs {
     /// The LAN's VLAN if the switch carries it tagged, or none; it is permanent [default: none]
@@ -29,36 +40,18 @@ impl LanArgs {
         questions: &Prompter,
         router: Ipv4Addr,
     ) -> Result<Vec<(&'static str, Value)>> {
-        let question = |option, prompt, default| InitQuestion {
-            option,
-            prompt,
-            default: Some(default),
-        };
         let router = router.to_string();
-        let vlan = question(
-            "--vlan",
-            "The LAN's VLAN if it is tagged, which cannot change later",
-            "none",
-        );
-        let dns = question(
-            "--dns",
-            "The name servers, with commas between them",
-            &router,
-        );
-        let ntp = question(
-            "--ntp",
-            "The time servers, with commas between them",
-            "default",
-        );
+        let dns_question = InitQuestion {
+            option: "--dns",
+            prompt: "The name servers, with commas between them",
+            default: Some(&router),
+        };
+        let vlan = questions.answer(&VLAN_QUESTION, self.vlan.as_deref(), parse_vlan)?;
+        let dns = questions.answer(&dns_question, self.dns.as_deref(), parse_name_servers)?;
+        let ntp = questions.answer(&NTP_QUESTION, self.ntp.as_deref(), parse_time_servers)?;
 
-        let mut keys = Vec::new();
-        let vlan = questions.answer(&vlan, self.vlan.as_deref(), parse_vlan)?;
+        let mut keys = vec![("dns", dns)];
         keys.extend(vlan.map(|id| ("vlan", id.into())));
-        keys.push((
-            "dns",
-            questions.answer(&dns, self.dns.as_deref(), parse_name_servers)?,
-        ));
-        let ntp = questions.answer(&ntp, self.ntp.as_deref(), parse_time_servers)?;
         keys.extend(ntp.map(|list| ("ntp", list)));
         Ok(keys)
     }

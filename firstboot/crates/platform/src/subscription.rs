@@ -36,15 +36,17 @@ pub fn current_key(root: &Sysroot) -> Result<Option<String>> {
     Ok(text.and_then(|text| text.lines().next().map(str::to_owned)))
 }
 
-/// Whether `key` was active once. The administrator may have replaced or deleted it since.
-pub fn was_activated(root: &Sysroot, key: &str) -> Result<bool> {
-    Ok(RECORD.read_or_default(root)?.activated.as_deref() == Some(key))
-}
-
-/// Whether the administrator has entered another key than `key`.
-pub fn has_other_key(root: &Sysroot, key: &str) -> Result<bool> {
-    let entered = RECORD.read_or_default(root)?.entered;
-    Ok(current_key(root)?.is_some_and(|found| found != key && !entered.contains(&found)))
+/// Whether `key` is still to be entered. One that was active once is not, because the administrator
+/// may have replaced or deleted it since. Fails if the administrator's key is in its way.
+pub fn is_due(root: &Sysroot, key: &str) -> Result<bool> {
+    let record = RECORD.read_or_default(root)?;
+    if record.activated.as_deref() == Some(key) {
+        return Ok(false);
+    }
+    if current_key(root)?.is_some_and(|found| found != key && !record.entered.contains(&found)) {
+        bail!("the node has another key: run `pvesubscription delete` there");
+    }
+    Ok(true)
 }
 
 /// Enters `key`, and fails unless Proxmox's shop accepts it.

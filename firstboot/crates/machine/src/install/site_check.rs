@@ -143,18 +143,11 @@ fn values_that_need_pve9(site: &Site) -> Vec<(String, String, String)> {
         let problem = "Proxmox VE 3.2 has no ZFS";
         report("install.filesystem", problem, "choose ext4");
     }
-    if let Some(index) = site
-        .nodes
-        .machine
-        .iter()
-        .position(|it| it.filesystem.is_some())
-    {
+    let entries = &site.nodes.machine;
+    if let Some(index) = entries.iter().position(|it| it.filesystem.is_some()) {
         let key = format!("nodes.machine[{index}].install.filesystem");
-        report(
-            &key,
-            "all servers of Proxmox VE 3.2 get one file system",
-            "remove the key",
-        );
+        let problem = "all servers of Proxmox VE 3.2 get one file system";
+        report(&key, problem, "remove the key");
     }
     let general = &site.site;
     if general

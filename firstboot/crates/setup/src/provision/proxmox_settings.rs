@@ -4,8 +4,8 @@
 
 use std::cell::RefCell;
 
-use anyhow::{Context, Result};
-use cias_host::outcome::ErrorClass;
+use anyhow::{Context, Result, ensure};
+use cias_host::outcome::{self, ErrorClass};
 use cias_host::system::{Sysroot, System};
 use cias_platform::http_proxy::{self, ProxyState};
 use cias_platform::{node_certificate, pmxcfs, subscription};
@@ -20,34 +20,21 @@ struct ProxmoxSetting {
     /// The name of the step, and what it does.
     action: &'static str,
     is_wanted: fn(&Site) -> bool,
-    check: fn(&Sysroot, &Site, &NodeIdentity) -> Result<Need>,
+    is_due: fn(&Sysroot, &Site, &NodeIdentity) -> Result<bool>,
     apply: fn(&System, &Site, &NodeIdentity) -> Result<()>,
-}
-
-enum Need {
-    Nothing,
-    Apply,
-    /// Only the administrator can do what this warning says.
-    Administrator(String),
-}
-
-impl Need {
-    fn apply_if(is_due: bool) -> Self {
-        if is_due { Self::Apply } else { Self::Nothing }
-    }
 }
 
 const CERTIFICATE: ProxmoxSetting = ProxmoxSetting {
     action: "update the node's certificate",
     is_wanted: |_| true,
-    check: |root, site, node| node_certificate::is_due(root, site, node).map(Need::apply_if),
+    is_due: node_certificate::is_due,
     apply: node_certificate::update,
 };
 
 const PROXY: ProxmoxSetting = ProxmoxSetting {
     action: "set the HTTP proxy",
     is_wanted: |site| site.secrets.http_proxy.is_some(),
-    check: check_proxy,
+    is_due: is_proxy_due,
     apply: |system, site, _| http_proxy::set(&system.root, site.secrets.http_proxy.as_deref()),
 };
 
@@ -55,42 +42,36 @@ const PROXY: ProxmoxSetting = ProxmoxSetting {
 const SUBSCRIPTION: ProxmoxSetting = ProxmoxSetting {
     action: "activate the subscription",
     is_wanted: |site| !site.secrets.subscription.is_empty(),
-    check: check_subscription,
+    is_due: is_subscription_due,
     apply: |system, site, node| {
         let key = site.secrets.subscription.get(&node.name);
         subscription::activate(system, key.context("finding the node's key")?)
     },
 };
 
-fn check_proxy(root: &Sysroot, site: &Site, _: &NodeIdentity) -> Result<Need> {
+fn is_proxy_due(root: &Sysroot, site: &Site, _: &NodeIdentity) -> Result<bool> {
     // `cias plan` also asks before there is a cluster.
     if !pmxcfs::is_mounted(root) {
-        return Ok(Need::Apply);
+        return Ok(true);
     }
     let state = ProxyState::read(root, site.secrets.http_proxy.as_deref())?;
-    if state.is_conflict() {
-        let warning = "site.secrets.http_proxy is not applied, because the datacenter's options \
-                       name another proxy: remove that one, and run `cias run`";
-        return Ok(Need::Administrator(warning.to_owned()));
-    }
-    Ok(Need::apply_if(state.is_due()))
+    ensure!(
+        !state.is_conflict(),
+        "the datacenter's options name another proxy: remove that one, or site.secrets.http_proxy"
+    );
+    Ok(state.is_due())
 }
 
-fn check_subscription(root: &Sysroot, site: &Site, node: &NodeIdentity) -> Result<Need> {
+fn is_subscription_due(root: &Sysroot, site: &Site, node: &NodeIdentity) -> Result<bool> {
     let name = &node.name;
-    Ok(match site.secrets.subscription.get(name) {
-        None if site.secrets.subscription.is_empty() => Need::Nothing,
-        None if subscription::current_key(root)?.is_some() => Need::Nothing,
-        None => Need::Administrator(format!(
+    let Some(key) = site.secrets.subscription.get(name) else {
+        ensure!(
+            site.secrets.subscription.is_empty() || subscription::current_key(root)?.is_some(),
             "{name} has no subscription: add a [[site.secrets.subscription]] with that name"
-        )),
-        Some(key) if subscription::was_activated(root, key)? => Need::Nothing,
-        Some(key) if subscription::has_other_key(root, key)? => Need::Administrator(format!(
-            "the site's subscription key for {name} is not applied, because the node has another: \
-             run `pvesubscription delete` and `cias run` there"
-        )),
-        Some(_) => Need::Apply,
-    })
+        );
+        return Ok(false);
+    };
+    subscription::is_due(root, key)
 }
 
 /// A step stays once it has run, so that it notices the removal of its key.
@@ -112,20 +93,15 @@ pub(super) fn steps(site: &Site, state: &JournalState, node: &NodeIdentity) -> V
 
 impl ProxmoxSetting {
     /// A node that lacks the cluster's site file would bring old settings back.
-    fn need(&self, root: &Sysroot, site: &Site, node: &NodeIdentity) -> Result<Need> {
-        if has_outdated_site(root)? {
-            return Ok(Need::Nothing);
-        }
-        (self.check)(root, site, node)
+    fn must_apply(&self, root: &Sysroot, site: &Site, node: &NodeIdentity) -> Result<bool> {
+        Ok(!has_outdated_site(root)? && (self.is_due)(root, site, node)?)
     }
 
     /// For the agent: does what the step would, and ends the warning about its failure.
     fn catch_up(&self, node: &TaskNode) -> Result<()> {
         let (site, identity) = (node.site()?, node.identity()?);
-        match self.need(node.root, &site, &identity)? {
-            Need::Nothing => {}
-            Need::Apply => (self.apply)(node.system, &site, &identity).context(self.action)?,
-            Need::Administrator(_) => return Ok(()),
+        if self.must_apply(node.root, &site, &identity)? {
+            (self.apply)(node.system, &site, &identity).context(self.action)?;
         }
         self.end_warning(node.root)
     }
@@ -161,12 +137,14 @@ pub(crate) fn keep_certificate(node: &TaskNode) -> Result<()> {
 /// Repeats only what has failed: during `cias site apply`, a node that still has the old file would
 /// otherwise put the old proxy back.
 pub(crate) fn retry_failed(node: &TaskNode) -> Result<()> {
+    // A conflict about the proxy may last, and must not hold up the subscription.
+    let mut results = Vec::new();
     for setting in [PROXY, SUBSCRIPTION] {
         if setting.has_warning(node.root)? {
-            setting.catch_up(node)?;
+            results.push(setting.catch_up(node));
         }
     }
-    Ok(())
+    outcome::join_errors(results)
 }
 
 struct ProxmoxSettingStep {
@@ -196,11 +174,12 @@ impl Step for ProxmoxSettingStep {
         if let Some(failure) = self.failure.borrow().clone() {
             return Ok(StepFinding::warnings([failure]));
         }
-        let need = self.setting.need(&system.root, &self.site, &self.node);
-        Ok(match need {
-            Ok(Need::Nothing) => StepFinding::done(),
-            Ok(Need::Apply) => StepFinding::todo(self.setting.action),
-            Ok(Need::Administrator(warning)) => StepFinding::warnings([warning]),
+        let must_apply = self
+            .setting
+            .must_apply(&system.root, &self.site, &self.node);
+        Ok(match must_apply {
+            Ok(false) => StepFinding::done(),
+            Ok(true) => StepFinding::todo(self.setting.action),
             Err(error) => StepFinding::warnings([self.warning_for(error)?]),
         })
     }

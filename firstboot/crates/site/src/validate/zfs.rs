@@ -13,11 +13,8 @@ impl SiteValidator<'_> {
             return;
         }
         let install = &self.site.install;
-        self.check_second_disk(
-            "install.disk",
-            &install.disk,
-            install.filesystem.is_mirror(),
-        );
+        let is_site_mirror = install.filesystem.is_mirror();
+        self.check_second_disk("install.disk", &install.disk, is_site_mirror);
 
         let mut has_zfs = install.filesystem.is_zfs();
         for (path, entry) in self.entries_with_path() {
@@ -25,19 +22,15 @@ impl SiteValidator<'_> {
             let filesystem = entry.filesystem.unwrap_or(install.filesystem);
             let is_mirror = filesystem.is_mirror();
             has_zfs |= filesystem.is_zfs();
-            match &entry.disk {
-                _ if self.findings.has_error(&key) => {}
-                Some(filter) => {
-                    self.check_second_disk(&format!("{path}.install.disk"), filter, is_mirror);
-                }
-                None if is_mirror != install.filesystem.is_mirror() => {
-                    self.findings.report_problem(
-                        &key,
-                        "install.disk is meant for another number of system disks",
-                        "give this entry its own rule, such as install.disk.pick = \"smallest\"",
-                    );
-                }
-                None => {}
+            if self.findings.has_error(&key) {
+                continue;
+            }
+            if let Some(filter) = &entry.disk {
+                self.check_second_disk(&format!("{path}.install.disk"), filter, is_mirror);
+            } else if is_mirror != is_site_mirror {
+                let problem = "install.disk is meant for another number of system disks";
+                let fix = "give this entry its own rule, such as install.disk.pick = \"smallest\"";
+                self.findings.report_problem(&key, problem, fix);
             }
         }
 
