@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use cias_cluster::site_file::pending_network;
-use cias_platform::pmxcfs;
+use cias_platform::{capabilities, pmxcfs};
 use cias_site::Site;
 use cias_state::periodic::Task;
 
@@ -36,8 +36,9 @@ pub fn of_node() -> Vec<Task> {
             None,
             network::follow_guest_ports,
         ),
-        Task::new("certificate", CERTIFICATE_INTERVAL, keep_certificate)
-            .needs(pmxcfs::claims_writable),
+        Task::new("certificate", CERTIFICATE_INTERVAL, keep_certificate).needs(|root| {
+            capabilities::of(root).names_vip_in_certificates && pmxcfs::claims_writable(root)
+        }),
         Task::new("proxmox-settings", RETRY_INTERVAL, retry_failed).needs(pmxcfs::claims_writable),
     ]
 }

@@ -5,10 +5,12 @@ use cias_host::system::{Sysroot, System};
 use cias_machine::facts::site_of_this_server;
 use cias_platform::boot_tool;
 use cias_platform::zfs::{self, DEGRADED, DatasetProperties, ONLINE, PoolStatus};
+use cias_site::SystemFilesystem;
 use cias_status_page::promises::{Problem, PromiseState};
 use cias_storage::zfs_root::esp::{self, Esp, EspState};
 
 use super::{Outcome, ProbedNode, failed, warning};
+use crate::cache::{Cache, IDLE_MAX_AGE};
 
 pub(super) fn check_pools(system: &System, node: &ProbedNode) -> Result<Outcome> {
     let pools = zfs::pools(&system.root)?;
@@ -80,19 +82,25 @@ fn pool_problems(
         problems.push(warning(id, message));
     }
 
-    if holds_system
-        && !status.has_mirror()
-        && site_of_this_server(system, &node.site)?
-            .install
-            .filesystem
-            .is_mirror()
-    {
+    if holds_system && !status.has_mirror() && wants_mirror(system, node)? {
         let message = format!(
             "the ZFS pool {pool} is not a mirror: the site asks for one, so give it a second disk with `zpool attach`"
         );
         problems.push(warning("zfs-mirror", message));
     }
     Ok(problems)
+}
+
+/// Finding this server's entry asks each NIC for its address, so the answer is kept.
+fn wants_mirror(system: &System, node: &ProbedNode) -> Result<bool> {
+    static WANTED: Cache<SystemFilesystem> = Cache::new();
+    let subject = format!(
+        "{:?}",
+        (node.site.install.filesystem, &node.site.nodes.machine)
+    );
+    let ask = || Ok(site_of_this_server(system, &node.site)?.install.filesystem);
+    let wanted = WANTED.get(&system.root, &subject, IDLE_MAX_AGE, ask)?;
+    Ok(wanted.is_mirror())
 }
 
 fn error_problem(pool: &str, status: &PoolStatus) -> Option<Problem> {
