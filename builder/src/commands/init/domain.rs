@@ -40,7 +40,7 @@ pub(super) fn resolve(
         )),
     };
     // Only the installer that takes an answer file accepts a domain of one label.
-    if installer::of(target.family.platform()).takes_answer_file && !has_gateway_vm {
+    if installer::of(target.family.platform()).takes_answer_file {
         questions.answer(&question, given, values::node_domain)
     } else {
         questions.answer(&question, given, values::domain)
