@@ -30,7 +30,8 @@ pub(super) fn check(system: &System, node: &ProbedNode) -> Result<Option<Problem
     }
     let command = Command::new("/usr/sbin/sshd").args(["-T", "-C", &connection.join(",")]);
     let settings = system.runner.run(&command)?.stdout;
-    let groups = system.root.read_text("/etc/group")?;
+    let list_groups = Command::new("id").args(["-Gn", "root"]);
+    let groups = system.runner.run(&list_groups)?.stdout;
     let lacking = lacking_settings(&settings, &groups, own, &others);
     if lacking.is_empty() {
         return Ok(None);
@@ -45,7 +46,7 @@ pub(super) fn check(system: &System, node: &ProbedNode) -> Result<Option<Problem
     Ok(Some(problem))
 }
 
-/// What the configuration needs, by the output of `sshd -T` and the text of `/etc/group`.
+/// What the configuration needs, by the output of `sshd -T` and the names of root's `groups`.
 fn lacking_settings(
     settings: &str,
     groups: &str,
@@ -65,8 +66,7 @@ fn lacking_settings(
     let is_our_port = |address: &str| address == "0.0.0.0:22" || address == format!("{own}:22");
     let is_on = |rule: &str| matches!(rule, "yes" | "without-password" | "prohibit-password");
     let is_key_alone = |methods: &str| matches!(methods, "any" | "publickey");
-    let is_roots_group =
-        |pattern: &str| groups.lines().any(|line| names_roots_group(pattern, line));
+    let is_roots = |rule: &str| groups.split_whitespace().any(|it| glob_matches(rule, it));
     let admits = |peer: &Ipv4Addr| {
         let is_root = |pattern: &str| names_root_at(pattern, *peer);
         allows("allowusers", &is_root) && !has("denyusers", &is_root)
@@ -91,18 +91,10 @@ fn lacking_settings(
     if !others.iter().all(admits) {
         lacking.push("`AllowUsers` and `DenyUsers` to admit root from each node's address");
     }
-    if !allows("allowgroups", &is_roots_group) || has("denygroups", &is_roots_group) {
+    if !allows("allowgroups", &is_roots) || has("denygroups", &is_roots) {
         lacking.push("`AllowGroups` and `DenyGroups` to admit root");
     }
     lacking
-}
-
-/// Whether `pattern` matches the group in this `line` of `/etc/group`, and root is in that group.
-fn names_roots_group(pattern: &str, line: &str) -> bool {
-    let [name, _, id, members] = Vec::from_iter(line.split(':'))[..] else {
-        return false;
-    };
-    glob_matches(pattern, name) && (id == "0" || members.split(',').any(|user| user == "root"))
 }
 
 /// Whether `pattern`, which is `USER` or `USER@HOST,!HOST`, matches root's login from `peer`. By
@@ -110,11 +102,11 @@ fn names_roots_group(pattern: &str, line: &str) -> bool {
 fn names_root_at(pattern: &str, peer: Ipv4Addr) -> bool {
     let (user, hosts) = pattern.split_once('@').unwrap_or((pattern, "*"));
     let is_peer = |host: &str| {
-        let network = host.split_once('/').and_then(|(base, prefix)| {
-            let prefix = prefix.parse().ok().filter(|bits| *bits <= 32)?;
-            Some(Network::containing(base.parse().ok()?, prefix))
-        });
-        network.is_some_and(|it| it.contains(peer)) || glob_matches(host, &peer.to_string())
+        let (base, prefix) = host.split_once('/').unwrap_or_default();
+        match (base.parse(), prefix.parse()) {
+            (Ok(base), Ok(prefix)) => Network::containing(base, prefix).contains(peer),
+            _ => glob_matches(host, &peer.to_string()),
+        }
     };
     let mut exceptions = hosts.split(',').filter_map(|host| host.strip_prefix('!'));
     glob_matches(user, "root") && hosts.split(',').any(is_peer) && !exceptions.any(is_peer)
@@ -130,7 +122,7 @@ mod tests {
 
     /// The first keyword of each lacking setting, on the node 10.0.0.1 with two others.
     fn named_keywords(settings: &str) -> String {
-        let groups = "root:x:0:\nadm:x:4:anna,root\nsshusers:x:1000:anna,chroot\n";
+        let groups = "root adm\n";
         let [own, others @ ..] = [1, 2, 3].map(|last| Ipv4Addr::new(10, 0, 0, last));
         let lacking = lacking_settings(settings, groups, own, &others).into_iter();
         lacking
