@@ -11,7 +11,7 @@ use cias_cluster::site_file::pending_network;
 use cias_election::founder::MachineId;
 use cias_election::founder::ledger::{LedgerEntry, LedgerState};
 use cias_site::former_defaults::KEEPING_LINE;
-use cias_site::{DiskSelector, NodeIdentity, Site, installed};
+use cias_site::{NodeIdentity, Site, installed};
 
 use crate::released::node_from_release;
 use crate::support::node::Node;
@@ -90,7 +90,7 @@ fn a_newcomer_keeps_what_cannot_change_and_what_spares_its_disks() {
     assert_eq!(site.power.minutes, 0, "{status}");
     assert!(!site.disks.enable && !site.moosefs.enable);
     assert_eq!(site.disks.wipe, "blank");
-    assert_eq!(site.disks.models, [DiskSelector::Model("ST*".into())]);
+    assert_eq!(site.disks.models, ["ST*"]);
     assert!(node.read("etc/cias/site.toml").contains("bnx2"));
 }
 

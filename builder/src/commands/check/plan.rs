@@ -593,7 +593,7 @@ fn describe_data_disks(site: &Site) -> String {
     let chosen = if disks.models.is_empty() {
         "every other disk".into()
     } else {
-        format!("other disks of {}", join(&disks.models, ", "))
+        format!("other disks of {}", disks.models.join(", "))
     };
     let formatted = match disks.wipe.as_str() {
         "blank" => "blank ones only",
@@ -603,7 +603,7 @@ fn describe_data_disks(site: &Site) -> String {
     let when = match disks.zfs_pool {
         Some(layout) if !disks.zfs_match.is_empty() => &format!(
             "once, for Ceph, and likewise those of {} for the ZFS pool on {}",
-            join(&disks.zfs_match, ", "),
+            disks.zfs_match.join(", "),
             layout.describe()
         ),
         Some(layout) => &format!("once, for the ZFS pool on {}", layout.describe()),

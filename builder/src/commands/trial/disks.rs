@@ -4,7 +4,7 @@ use anyhow::{Context, Result, ensure};
 use cias_machine::install::preinstall::choose::glob_matches;
 use cias_site::values::wwn_digits;
 use cias_site::zfs_pool::PoolLayout;
-use cias_site::{DiskFilter, DiskSelector, Site};
+use cias_site::{DiskFilter, Site};
 
 use super::server::needs_full_size_master;
 use crate::qemu::escape;
@@ -193,22 +193,25 @@ pub(super) fn plan_disks(site: &Site, number: usize) -> Result<Vec<DiskPlan>> {
 /// on SCSI for a hard disk, and one on NVMe for an SSD.
 fn data_disk(
     serial: String,
-    selectors: &[DiskSelector],
+    selectors: &[String],
     index: usize,
     others: &[DiskPlan],
 ) -> Option<DiskPlan> {
     let mut disk = DiskPlan::new(DiskRole::Data, u64::from(DISK_GIB) << 30, serial);
     let mut selectors = selectors.to_vec();
-    selectors.sort_by_key(|it| example_of(&it.to_string()).len());
+    selectors.sort_by_key(|it| example_of(it).len());
 
     let mut path = "*";
-    let is_serial = matches!(selectors.first(), Some(DiskSelector::Serial(_)));
-    match selectors.get(if is_serial { index } else { 0 }) {
-        Some(DiskSelector::Model(pattern)) => disk.model = Some(example_of(pattern)),
-        Some(DiskSelector::Serial(number)) => disk.serial.clone_from(number),
-        Some(DiskSelector::HardDisk) => path = "/dev/sd*",
-        Some(DiskSelector::Ssd) => path = "/dev/nvme*",
-        None => {}
+    // Only one disk can have a serial number, and any number can fit another selector.
+    let has_serial = selectors
+        .first()
+        .is_some_and(|it| it.starts_with("serial="));
+    let selector = selectors.get(if has_serial { index } else { 0 });
+    match selector.and_then(|it| it.split_once('=')) {
+        Some(("serial", number)) => number.clone_into(&mut disk.serial),
+        Some(("type", "hdd")) => path = "/dev/sd*",
+        Some(("type", _)) => path = "/dev/nvme*",
+        _ => disk.model = selector.map(|pattern| example_of(pattern)),
     }
     disk.placed(path, others)
 }

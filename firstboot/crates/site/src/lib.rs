@@ -10,7 +10,6 @@ mod builtin;
 pub mod ceph;
 pub mod changes;
 pub mod decode;
-mod disk_selector;
 pub mod document;
 pub mod findings;
 pub mod former_defaults;
@@ -53,7 +52,6 @@ use std::ops::RangeInclusive;
 
 pub use address::{HardwareId, NodeIdentity, is_placeholder, web_console_url};
 pub use api_user::ApiUserConfig;
-pub use disk_selector::DiskSelector;
 pub use findings::Finding;
 pub use given_secrets::GivenSecrets;
 pub use guests::{GuestsConfig, MIN_TAKEOVER_SECONDS, RestoreTime};
@@ -432,10 +430,10 @@ pub struct DisksConfig {
     /// `blank`, `foreign` or `all`.
     pub wipe: String,
     /// The selectors of `disks.match`; an empty list matches all.
-    pub models: Vec<DiskSelector>,
+    pub models: Vec<String>,
     /// The disks of the ZFS pool. Empty unless the site has both Ceph and a pool.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub zfs_match: Vec<DiskSelector>,
+    pub zfs_match: Vec<String>,
     /// Set by [`Site::for_server`] if other servers' entries choose data disks, and this one has none.
     #[serde(skip)]
     pub lacks_entry: bool,

@@ -6,13 +6,13 @@ use crate::reader::TableReader;
 use crate::schema::Effect::AtNextUse;
 use crate::schema::declare;
 use crate::zfs_pool::PoolLayout;
-use crate::{DiskSelector, MachineEntry, Site, ZfsOptions};
+use crate::{MachineEntry, Site, ZfsOptions, values};
 
 /// `disks` in `[[nodes.machine]]`. What is empty or `None` is left to `[disks]`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct ServerDisks {
-    pub models: Vec<DiskSelector>,
-    pub zfs_match: Vec<DiskSelector>,
+    pub models: Vec<String>,
+    pub zfs_match: Vec<String>,
     pub zfs_pool: Option<PoolLayout>,
 }
 
@@ -23,7 +23,7 @@ impl ServerDisks {
                 .means(meaning)
                 .since("0.6.0")
                 .not_empty("name at least one disk, or remove the key")
-                .list(DiskSelector::parse)
+                .list(values::disk_selector)
         };
         Self {
             models: selectors("match", "replaces `disks.match`"),

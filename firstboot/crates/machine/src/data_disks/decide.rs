@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use cias_platform::{Platform, capabilities};
 use cias_site::zfs_pool::PoolLayout;
-use cias_site::{self as site, DataFilesystem, DiskSelector};
+use cias_site::{self as site, DataFilesystem};
 
 use super::pool::find_label;
 use super::site_uuid::is_site_uuid;
@@ -52,9 +52,9 @@ pub struct DataDiskPolicy {
     /// Whether a wiped disk counts as blank. On a running node, somebody has wiped it for a purpose.
     pub takes_wiped_disks: bool,
     /// The disks that may be data disks; empty means all.
-    pub models: Vec<DiskSelector>,
+    pub models: Vec<String>,
     /// The disks of a ZFS pool beside Ceph, which then gets the `models`.
-    pub zfs_match: Vec<DiskSelector>,
+    pub zfs_match: Vec<String>,
     /// The entry that was meant to spare this server's disks may have a typing error.
     pub lacks_entry: bool,
     /// The site's key, by which our file systems are known.
@@ -133,7 +133,7 @@ impl DataDiskPolicy {
 
     /// Why the site gives `disk` to no storage.
     fn mismatch(&self, disk: &Disk) -> Option<String> {
-        let is_in = |list: &[DiskSelector]| list.iter().any(|it| selects(it, disk));
+        let is_in = |list: &[String]| list.iter().any(|it| selects(it, disk));
         let is_data_disk = self.models.is_empty() || disk.is_system_volume() || is_in(&self.models);
         let model = disk.model.as_deref().unwrap_or_default();
         match (is_data_disk, is_in(&self.zfs_match)) {
@@ -155,15 +155,13 @@ impl DataDiskPolicy {
     }
 }
 
-/// Whether `selector` names `disk`.
-pub fn selects(selector: &DiskSelector, disk: &Disk) -> bool {
-    match selector {
-        DiskSelector::Model(pattern) => {
-            glob_matches(pattern, disk.model.as_deref().unwrap_or_default())
-        }
-        DiskSelector::Serial(number) => disk.serial.as_ref() == Some(number),
-        DiskSelector::HardDisk => disk.rotational,
-        DiskSelector::Ssd => !disk.rotational,
+/// Whether `selector`, an item of `disks.match` or `disks.zfs_match`, names `disk`.
+pub fn selects(selector: &str, disk: &Disk) -> bool {
+    match selector.split_once('=') {
+        Some(("serial", number)) => disk.serial.as_deref() == Some(number),
+        Some(("type", "hdd")) => disk.rotational,
+        Some(("type", "ssd")) => !disk.rotational,
+        _ => glob_matches(selector, disk.model.as_deref().unwrap_or_default()),
     }
 }
 

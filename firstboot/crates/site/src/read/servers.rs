@@ -7,9 +7,8 @@ use crate::schema::Effect::{self, AfterReboot, AtInstallation, AtJoin, AtNextUse
 use crate::schema::declare;
 use crate::zfs_pool::PoolLayout;
 use crate::{
-    AddressRange, DataFilesystem, DiskFilter, DiskSelector, DisksConfig, InstallConfig,
-    MachineEntry, NasConfig, NodesConfig, SYSTEM_VOLUME_GIB, ServerDisks, SystemFilesystem,
-    ZfsOptions, ports, values,
+    AddressRange, DataFilesystem, DiskFilter, DisksConfig, InstallConfig, MachineEntry, NasConfig,
+    NodesConfig, SYSTEM_VOLUME_GIB, ServerDisks, SystemFilesystem, ZfsOptions, ports, values,
 };
 
 /// The largest size of a disk that a file may name, in GiB.
@@ -258,11 +257,11 @@ pub(super) fn disks(section: &TableReader) -> DisksConfig {
             .means("which disks are data disks; by default all")
             .reported_as("disks.models")
             .not_empty("name at least one model, or remove the key to use all disks")
-            .list(DiskSelector::parse),
+            .list(values::disk_selector),
         zfs_match: declare(section, "zfs_match", AtNextUse)
             .means("beside Ceph, which gets those of `match`: the disks of the ZFS pool")
             .since("0.6.0")
-            .list(DiskSelector::parse),
+            .list(values::disk_selector),
         lacks_entry: false,
         inode_ratio: declare(section, "inode_ratio", AtNextUse)
             .means("bytes per inode")

@@ -90,6 +90,16 @@ pub fn literal_serial(text: &str) -> Validated<&str> {
     }
 }
 
+/// An item of `disks.match` or `disks.zfs_match`.
+pub(crate) fn disk_selector(text: &str) -> Validated<String> {
+    let wanted = "a model with * and ? as wildcards, serial=NUMBER, type=ssd or type=hdd";
+    if let Some(number) = text.strip_prefix("serial=") {
+        literal_serial(number)?;
+    }
+    let has_known_type = matches!(text.strip_prefix("type="), None | Some("ssd" | "hdd"));
+    accept_if(has_known_type && single_line(text).is_ok(), text, wanted)
+}
+
 /// A WWN without its prefix: `0x` or, for `NVMe`, `eui.`, and that of a link in `/dev/disk/by-id`.
 pub fn wwn_digits(name: &str) -> &str {
     let prefixes = ["wwn-0x", "wwn-", "0x", "nvme-eui.", "eui."];

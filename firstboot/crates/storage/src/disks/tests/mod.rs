@@ -128,7 +128,7 @@ fn models_narrow_what_is_formatted_but_not_what_is_used() {
         ("Seagate*", "refuse"),
     ] {
         let policy = DataDiskPolicy {
-            models: vec![cias_site::DiskSelector::Model(pattern.into())],
+            models: vec![pattern.into()],
             ..policy(WipePolicy::All)
         };
         let blank = model(disk("sdb", 8));
@@ -464,11 +464,7 @@ fn a_disk_in_use_is_never_formatted() {
             .map(|_| format!("M{}", dice.roll(3)))
             .collect::<Vec<_>>();
         let policy = DataDiskPolicy {
-            models: models
-                .iter()
-                .cloned()
-                .map(cias_site::DiskSelector::Model)
-                .collect(),
+            models: models.clone(),
             ..policy(wipe)
         };
         let items = plan_data_disks(&disks, &policy, &BTreeMap::new(), &begun);
