@@ -11,6 +11,7 @@ use std::net::Ipv4Addr;
 
 use cias_host::hex;
 use cias_host::mac::Mac;
+pub(crate) use disk::disk_selector;
 pub use disk::{
     auto_installer_accepts, disk_path, installable_disk, installer_accepts, is_disk_pattern,
     literal_serial, world_wide_name, wwn_digits,

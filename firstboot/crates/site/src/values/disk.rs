@@ -1,6 +1,6 @@
-//! Validates the values that select the system disk.
+//! Validates the values that select disks.
 
-use super::{Validated, accept_if, is_made_of};
+use super::{Validated, accept_if, is_made_of, single_line};
 
 /// A kernel device name, or a pattern for it. Links below `/dev/disk` may name another disk in the
 /// installer than later.
