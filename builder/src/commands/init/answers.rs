@@ -146,16 +146,7 @@ fn resolve_all(
     } else {
         String::new()
     };
-    let resolve_domain = |has_gateway_vm| {
-        domain::resolve(
-            questions,
-            args.domain.as_deref(),
-            &mail,
-            has_gateway_vm,
-            target,
-        )
-    };
-    resolve_domain(args.gateway_vm.is_wanted())?;
+    domain::resolve(questions, args, &mail, args.gateway_vm.is_wanted(), target)?;
     let mut addresses = resolve_network(questions, args)?;
     let lan = args.lan.resolve(questions, addresses.router())?;
     let cluster_names = args.names.resolve(questions, &mut addresses)?;
@@ -170,8 +161,8 @@ fn resolve_all(
         args.gateway_vm
             .resolve(questions, addresses.lan(), hashes.gateway_admin.clone())?
     };
-    // A person who has chosen a gateway VM since the first question gets another.
-    let domain = resolve_domain(gateway.is_some())?;
+    // A person who has chosen a gateway VM in the meantime is asked for the domain again.
+    let domain = domain::resolve(questions, args, &mail, gateway.is_some(), target)?;
     let admin_networks = admin_networks::resolve(
         questions,
         args.admin_networks.as_deref(),
@@ -385,13 +376,7 @@ fn validate_options(args: &InitArgs, target: &SiteTarget) -> Result<()> {
     let names = &target.names;
     MAIL_QUESTION.validate(args.mail.as_deref(), mail_parser(target))?;
     login_keys::resolve(&Prompter::Unattended, args.ssh_key.as_deref(), target)?;
-    domain::resolve(
-        &Prompter::Unattended,
-        args.domain.as_deref(),
-        "",
-        false,
-        target,
-    )?;
+    domain::resolve(&Prompter::Unattended, args, "", false, target)?;
     GATEWAY_QUESTION.validate(args.gateway.as_deref(), SiteAddresses::for_gateway)?;
     let filesystem = Prompter::Unattended.answer(
         &disk::FILESYSTEM_QUESTION,

@@ -4,6 +4,7 @@ use anyhow::Result;
 use cias_platform::installer;
 use cias_site::values;
 
+use super::args::InitArgs;
 use super::questions::{InitQuestion, Prompter};
 use crate::source::site_fit::SiteTarget;
 
@@ -18,15 +19,17 @@ const MAIL_PROVIDERS: &str = "126 163 aol att btinternet comcast fastmail free g
     hey hotmail icloud libero live mac mail mailbox me msn naver orange outlook pm posteo proton \
     protonmail qq seznam t-online tuta tutanota verizon web yahoo yandex ymail zoho";
 
-/// The domain that is `given` or chosen. A gateway VM serves it, and may hide the user's other hosts
-/// in it. A script may add one to the file, and nobody confirms its domain.
+/// The domain that is given or chosen. A gateway VM serves it, and may hide the user's other hosts
+/// in it. A script may add that VM to the file later, and nobody confirms a script's domain.
 pub(super) fn resolve(
     questions: &Prompter,
-    given: Option<&str>,
+    args: &InitArgs,
     mail: &str,
     has_gateway_vm: bool,
     target: &SiteTarget,
 ) -> Result<String> {
+    let given = args.domain.as_deref();
+    let proposal = propose(mail, has_gateway_vm || !questions.is_interactive());
     let question = InitQuestion {
         option: "--domain",
         prompt: if has_gateway_vm {
@@ -34,10 +37,7 @@ pub(super) fn resolve(
         } else {
             "The DNS domain of the nodes, which cannot change later"
         },
-        default: Some(&propose(
-            mail,
-            has_gateway_vm || !questions.is_interactive(),
-        )),
+        default: Some(&proposal),
     };
     // Only the installer that takes an answer file accepts a domain of one label.
     if installer::of(target.family.platform()).takes_answer_file {
