@@ -87,8 +87,8 @@ fn the_file_of_a_template_goes_onto_the_iso() {
     stdout_of(run(&bench, build));
     stdout_of(run(&bench, "customize new.iso --site changed.toml"));
     stdout_of(run(&bench, "inspect --verify new.iso"));
-    let built = IsoImage::open(&bench.path().join("new.iso")).unwrap();
-    let found = crate::bench::read(&built, "/cias/cias-image-deb.qcow2");
+    let image = IsoImage::open(&bench.path().join("new.iso")).unwrap();
+    let found = crate::bench::read(&image, "/cias/cias-image-deb.qcow2");
     assert_eq!(found, bench.bytes("cloud.img"));
 
     crate::bench::name_pve3_in(&bench.path().join("changed.toml"));
