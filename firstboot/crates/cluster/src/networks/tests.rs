@@ -171,7 +171,7 @@ fn no_node_gets_an_address_that_another_still_has() {
     let change = |old: [&str; 2], new: [&str; 2]| {
         let [old, new] = [old, new].map(|[a, b]| {
             site(&format!(
-                "carries = ['moosefs']\n\
+                "carries = ['moosefs']\n[role]\nfounder.serial = 'A'\n\
                  [[nodes.machine]]\nserial = 'A'\naddress = '{NODE_A}'\nother_addresses = ['172.16.{a}']\n\
                  [[nodes.machine]]\nserial = 'B'\naddress = '{NODE_B}'\nother_addresses = ['172.16.{b}']"
             ))
