@@ -44,6 +44,11 @@ enable = true
 match = ["type=ssd"]
 zfs_pool = "single"
 zfs_match = ["type=hdd"]
+[[template]]
+name = "debian-13"
+vmid = 9000
+url = "https://cloud.example.com/debian-13.qcow2"
+checksum = "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855"
 "#;
 
 const UNLIKE_PCS_WITH_THEIR_OWN_STORAGE_ADDRESSES: &str = r#"[ceph]
@@ -188,6 +193,7 @@ fn three_mini_pcs_have_ceph_on_an_ssd_and_a_zfs_pool_on_a_hard_disk() {
         "guests (Ceph)",
         "guests-zfs (ZFS)",
         "those of type=hdd for the ZFS pool",
+        "debian-13 as VM 9000",
     ];
     assert_says(&bench, "check --iso in.iso site.toml", 0, &plan);
     assert_eq!(

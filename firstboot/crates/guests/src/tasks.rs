@@ -74,8 +74,10 @@ pub fn of_node(root: &Sysroot) -> Vec<Task> {
             TEMPLATE_CHECK_INTERVAL,
             TemplateMaker::default(),
             |maker, node| {
-                let me = node.identity()?.name;
-                maker.run(node.system, &node.site()?, &me, node.is_master()?)
+                if !node.is_master()? {
+                    return maker.run_as_other_node(node.system);
+                }
+                maker.run_as_master(node.system, &node.site()?, &node.identity()?.name)
             },
         )
         .only_if(root.is_real() && capabilities::of(root).has_cloud_init)

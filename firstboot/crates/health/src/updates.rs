@@ -66,9 +66,10 @@ pub(crate) fn read(root: &Sysroot) -> Option<NodeUpdates> {
 
 #[derive(Default)]
 struct UpdateWatcher {
-    change_times: [Option<SystemTime>; 3],
+    change_times: Vec<Option<SystemTime>>,
     asked_at: u64,
     answer: PendingUpdates,
+    reboot_reason: Option<String>,
 }
 
 impl UpdateWatcher {
@@ -77,7 +78,12 @@ impl UpdateWatcher {
         let mut ages = UPDATE_AGES.read_or_default(root)?;
 
         let change_times = pending_updates::change_times(root);
-        if change_times != self.change_times || now.abs_diff(self.asked_at) > MAX_ANSWER_SECONDS {
+        let is_outdated = change_times != self.change_times || now.abs_diff(self.asked_at) > MAX_ANSWER_SECONDS;
+        // Finding the reason reads all processes. A daemon's restart ends one without changing a file.
+        if is_outdated || self.reboot_reason.is_some() {
+            self.reboot_reason = reboot::reason(root)?;
+        }
+        if is_outdated {
             (self.change_times, self.asked_at) = (change_times, now);
             // A failure of apt does not install the security updates that were known.
             self.answer = pending_updates::read(system).unwrap_or_else(|_| PendingUpdates {
@@ -94,7 +100,7 @@ impl UpdateWatcher {
             security_packages: ages.security.len(),
             security_since: ages.security.values().min().copied(),
             unknown_reason: self.answer.unknown_reason.clone(),
-            reboot_reason: reboot::reason(root)?,
+            reboot_reason: self.reboot_reason.clone(),
         };
         Reading::now(updates).publish(root)
     }
@@ -117,14 +123,14 @@ mod tests {
         Pve9Fake::default()
             .prints(
                 "apt-get indextargets",
-                "Packages /var/lib/apt/lists/a_Packages\n",
+                "Packages /var/lib/apt/lists/a-security_Packages\n",
             )
             .prints("apt-get --simulate", simulation)
     }
 
     fn node() -> Tree {
         let tree = Tree::from_text(
-            "/var/lib/apt/lists/a_Packages = x\n/var/lib/cias/\n/run/cias/status-page/\n",
+            "/var/lib/apt/lists/a-security_Packages = x\n/var/lib/cias/\n/run/cias/status-page/\n",
         );
         mark_as_pve9(&tree.root());
         tree
@@ -141,16 +147,21 @@ mod tests {
             watcher.publish(&fake.on(tree.root()), now).unwrap();
             fake.lines().len()
         };
-        assert_eq!([NOW, NOW + 3600].map(&mut count_calls), [2, 2]);
+        assert_eq!(count_calls(NOW), 2);
+        // A search for a reason to reboot would fail at this kernel, since none is running.
+        put(&root.path("/boot/vmlinuz-7"), "");
+        assert_eq!(count_calls(NOW + 3600), 2);
+
+        std::fs::remove_dir_all(root.path("/boot")).unwrap();
         put(&root.path("/run/reboot-required"), "");
-        assert_eq!(count_calls(NOW + 3601), 2);
+        assert_eq!(count_calls(NOW + 3601), 4);
         assert_eq!(
             read(&root).unwrap().to_string(),
             "2 pending, 1 for security; needs a reboot"
         );
 
         put(&root.path("/var/lib/dpkg/status"), "");
-        assert_eq!([NOW + 3602, NOW + 86_400].map(count_calls), [4, 6]);
+        assert_eq!([NOW + 3602, NOW + 86_400].map(count_calls), [6, 8]);
     }
 
     #[test]

@@ -7,18 +7,22 @@ use anyhow::Result;
 use cias_host::runner::Command;
 use cias_host::system::{Sysroot, System};
 
-use crate::apt;
+use crate::{apt, reboot};
 
 const LISTS_DIR: &str = "/var/lib/apt/lists";
 
-/// A list has its server's date, and Debian signs those of its updates at least weekly.
+/// A list has its server's date. Debian signs those of its security archive at least weekly, while
+/// other sources may not change for months.
 const MAX_LISTS_AGE: Duration = Duration::from_hours(8 * 24);
+
+/// Proxmox does not mark its security fixes, so each update of what confines the guests counts as one.
+const CONFINING_PACKAGES: [&str; 3] = ["proxmox-kernel-", "pve-qemu-kvm", "lxc-pve"];
 
 #[derive(Clone, Debug, Default)]
 pub struct PendingUpdates {
     /// The packages that a full upgrade would install.
     pub packages: BTreeSet<String>,
-    /// Those from Debian's security archive. Proxmox does not mark its own.
+    /// Those from Debian's security archive, and Proxmox's kernel, QEMU and LXC.
     pub security_packages: BTreeSet<String>,
     /// Why there may be more.
     pub unknown_reason: Option<String>,
@@ -28,9 +32,11 @@ fn modified_at(root: &Sysroot, path: &str) -> Option<SystemTime> {
     root.path(path).metadata().ok()?.modified().ok()
 }
 
-/// These times change with apt's lists, the installed packages, and the set of sources.
-pub fn change_times(root: &Sysroot) -> [Option<SystemTime>; 3] {
-    [LISTS_DIR, "/var/lib/dpkg/status", "/etc/apt/sources.list.d"].map(|it| modified_at(root, it))
+/// The answers of [`read`] and [`reboot::reason`] change with these times.
+pub fn change_times(root: &Sysroot) -> Vec<Option<SystemTime>> {
+    let of_apt = [LISTS_DIR, "/var/lib/dpkg/status", "/etc/apt/sources.list.d"];
+    let paths = of_apt.iter().chain(&[reboot::REBOOT_REQUIRED, reboot::KERNEL_PIN]);
+    paths.map(|path| modified_at(root, path)).collect()
 }
 
 /// Costs a second or two of a processor.
@@ -45,7 +51,7 @@ pub fn read(system: &System) -> Result<PendingUpdates> {
         if let Some((name, origins)) = line.strip_prefix("Inst ").and_then(|it| it.split_once(' '))
         {
             updates.packages.insert(name.to_owned());
-            if origins.contains("Debian-Security:") {
+            if origins.contains("Debian-Security:") || CONFINING_PACKAGES.iter().any(|it| name.starts_with(it)) {
                 updates.security_packages.insert(name.to_owned());
             }
         }
@@ -61,7 +67,7 @@ fn lists_problem(system: &System) -> Result<Option<String>> {
         .args(["indextargets", "--no-release-info", "Identifier: Packages"])
         .args(["--format", "$(METAKEY) $(FILENAME)"]);
 
-    let mut newest = None;
+    let mut has_current_security_lists = false;
     for line in system.runner.run(&targets)?.stdout.lines() {
         // An empty index is never fetched, so any file of its source counts.
         let (index, path) = line.split_once(' ').unwrap_or_default();
@@ -75,11 +81,12 @@ fn lists_problem(system: &System) -> Result<Option<String>> {
             let source = source.replace('_', "/");
             return Ok(Some(format!("apt has never fetched the lists of {source}")));
         };
-        newest = newest.max(Some(date));
+        let is_recent = date.elapsed().unwrap_or_default() < MAX_LISTS_AGE;
+        has_current_security_lists |= is_recent && source.contains("-security_");
     }
 
-    let is_recent = newest.is_some_and(|date| date.elapsed().unwrap_or_default() < MAX_LISTS_AGE);
-    Ok((!is_recent).then(|| "apt has no lists from the last week".to_owned()))
+    let problem = "apt has no lists of Debian's security updates from the last week";
+    Ok((!has_current_security_lists).then(|| problem.to_owned()))
 }
 
 #[cfg(test)]
@@ -91,44 +98,41 @@ mod tests {
     use super::*;
     use crate::programs::Pve9Fake;
 
-    const TARGETS: &str = "main/binary-amd64/Packages /var/lib/apt/lists/d.org_dists_x_main_binary-amd64_Packages\n\
+    const TARGETS: &str = "main/binary-amd64/Packages /var/lib/apt/lists/d.org_dists_x-security_main_binary-amd64_Packages\n\
         Packages /var/lib/apt/lists/_srv_._Packages.lz4\n";
 
     #[test]
-    fn security_updates_are_known_by_their_origin() {
+    fn security_updates_are_known_by_their_origin_or_their_package() {
         let fake = Pve9Fake::default().prints(
             "apt-get --simulate",
             "Inst a [1] (2 Debian:13.1/stable, Debian-Security:13/stable-security [amd64]) []\n\
              Inst debian-security-support (2 Debian:13.1/stable [all])\n\
+             Inst proxmox-kernel-7.0 [1] (2 Proxmox Debian Repository:stable [all])\n\
+             Inst pve-docs [1] (2 Proxmox Debian Repository:stable [all])\n\
              Remv c [1]\nConf a (2 Debian-Security:13/stable-security [amd64])\n",
         );
         let updates = read(&fake.on(Tree::from_text("/etc/\n").root())).unwrap();
         assert_eq!(
             Vec::from_iter(updates.packages),
-            ["a", "debian-security-support"]
+            ["a", "debian-security-support", "proxmox-kernel-7.0", "pve-docs"]
         );
-        assert_eq!(Vec::from_iter(updates.security_packages), ["a"]);
+        assert_eq!(Vec::from_iter(updates.security_packages), ["a", "proxmox-kernel-7.0"]);
     }
 
     #[test]
     fn missing_or_old_lists_are_not_taken_for_no_updates() {
-        let both = ["d.org_dists_x_InRelease", "_srv_._Packages.lz4"];
-        let never = "apt has never fetched the lists of d.org/dists/x/";
-        let old = "apt has no lists from the last week";
-        for (targets, files, days, wanted) in [
-            (TARGETS, &both[..], 7, None),
-            (TARGETS, &both[..], 9, Some(old)),
-            (TARGETS, &both[1..], 0, Some(never)),
-            (
-                TARGETS,
-                &["lock", "d.org_dists_x-updates_InRelease"],
-                0,
-                Some(never),
-            ),
-            ("", &both[..], 0, Some(old)),
+        let (security, other) = ("d.org_dists_x-security_InRelease", "_srv_._Packages.lz4");
+        let never = "apt has never fetched the lists of d.org/dists/x-security/";
+        let old = "apt has no lists of Debian's security updates from the last week";
+        let only_other = TARGETS.lines().last().unwrap();
+        for (targets, files, wanted) in [
+            (TARGETS, [(security, 7), (other, 90)], None),
+            (TARGETS, [(security, 9), (other, 0)], Some(old)),
+            (TARGETS, [("d.org_dists_x_InRelease", 0), (other, 0)], Some(never)),
+            (only_other, [(security, 0), (other, 0)], Some(old)),
         ] {
             let tree = Tree::from_text(&format!("{LISTS_DIR}/\n"));
-            for name in files {
+            for (name, days) in files {
                 let file = File::create(tree.root().path(LISTS_DIR).join(name)).unwrap();
                 file.set_modified(SystemTime::now() - Duration::from_hours(24 * days))
                     .unwrap();

@@ -143,7 +143,7 @@ pub mod cias {
     /// The same for its `[[api_user]]` entries.
     pub const DECLARED_API_USERS: &str = "/etc/pve/priv/cias/api-users.json";
 
-    /// Which `[[template]]` entries are made, or are being imported.
+    /// Which `[[template]]` entries have been made.
     pub const TEMPLATES: &str = "/etc/pve/priv/cias/templates.json";
 
     /// Exists while `node` lacks the file of the last `cias site apply`.

@@ -8,10 +8,10 @@ use cias_host::{files, logging};
 use crate::{ceph, cluster};
 
 /// Debian's packages ask for a reboot with this file. Proxmox's kernels do not.
-const REBOOT_REQUIRED: &str = "/run/reboot-required";
+pub(crate) const REBOOT_REQUIRED: &str = "/run/reboot-required";
 
 /// Has the version that was given to `proxmox-boot-tool kernel pin`.
-const KERNEL_PIN: &str = "/etc/kernel/proxmox-boot-pin";
+pub(crate) const KERNEL_PIN: &str = "/etc/kernel/proxmox-boot-pin";
 
 /// Why the node needs a reboot, if it does.
 pub fn reason(root: &Sysroot) -> Result<Option<String>> {

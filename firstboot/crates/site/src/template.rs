@@ -17,7 +17,7 @@ pub const SHIPPED_IMAGE_PREFIX: &str = "cias-image-";
 /// The same for a download, and for Proxmox's temporary file of it.
 pub const DOWNLOAD_PREFIX: &str = "cias-download-";
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub struct TemplateConfig {
     /// The cluster knows the entry by this name, which the template gets too.
     pub name: String,
@@ -28,7 +28,7 @@ pub struct TemplateConfig {
     pub storage: Option<String>,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(untagged)]
 pub enum ImageSource {
     Download {

@@ -178,6 +178,7 @@ static STATE_FILES: &[StateFile] = &[
     file(Node,      "subscription.json",           Secret, Lost,        Carried, Kept),
     file(Node,      "switched",                    Plain,  Lost,        Carried, Deleted),
     file(Node,      "taken-from",                  Plain,  Lost,        Carried, Kept),
+    file(Node,      "template-import.json",        Plain,  Lost,        Carried, Deleted),
     file(Node,      "trip.json",                   Plain,  Lost,        Carried, Kept),
     file(Node,      "update-ages.json",            Plain,  Lost,        Carried, Kept),
     file(Node,      "vip-in-migration-network",    Plain,  Lost,        Carried, Kept),

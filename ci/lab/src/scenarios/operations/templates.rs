@@ -12,7 +12,8 @@ use crate::rack::{Guide, Rack};
 use crate::scenarios::gateway::fixtures::serve_http;
 
 /// Turns the repository of `update-repository.sh` into a security archive.
-const SECURITY_RELEASE: &str = "cd /srv/apt && printf 'Label: Debian-Security\\nSuite: stable-security\\nDate: %s\\nSHA256:\\n %s %s Packages\\n' \
+const SECURITY_RELEASE: &str = "ln -s apt /srv/apt-security && sed -i 's/apt /apt-security /' /etc/apt/sources.list \
+    && cd /srv/apt && printf 'Label: Debian-Security\\nSuite: stable-security\\nDate: %s\\nSHA256:\\n %s %s Packages\\n' \
     \"$(date -Ru)\" $(sha256sum <Packages | cut -c-64) $(stat -c %s Packages) >Release";
 
 /// Serves an image with the header of a qcow2 file. Returns its keys in a site file.
@@ -60,6 +61,7 @@ pub(super) fn run(rack: &mut Rack) -> Result<()> {
         ("damaged", 9002, &image.replace(":8101", ":8102")),
         ("huge", 9003, &serve_image(rack, 8102, 1 << 50)?),
         ("taken", 9004, &image),
+        ("mistyped", 9006, &format!("{image}\nstorage = 'amfs'")),
     ];
     apply(rack, master, &bad)?;
     for finding in [
@@ -67,6 +69,7 @@ pub(super) fn run(rack: &mut Rack) -> Result<()> {
         "damaged .*checksum mismatch",
         "huge .*MiB on a_mfs, which has",
         "taken .*another guest has the VMID 9004",
+        "mistyped .*no storage amfs",
     ] {
         rack.wait_on(
             master,
@@ -86,8 +89,10 @@ pub(super) fn run(rack: &mut Rack) -> Result<()> {
     rack.wait_on(other, "test -e /mnt/mfs/a/images/9000/vm-9000-disk-0.raw")?;
     rack.cut_power(&[master])?;
     let successor = rack.wait_for_holder_of_vip()?;
-    rack.wait_on(successor, "grep made /etc/pve/priv/cias/templates.json")?;
+    rack.wait_on(successor, "grep 'waits for the node of' /run/cias/template-problems.json")?;
+    rack.servers[successor].run("test -e /mnt/mfs/a/images/9000/vm-9000-disk-0.raw")?;
     rack.servers[master].power_on()?;
+    rack.wait_on(successor, r"grep 'chunks.:\[[0-9]' /etc/pve/priv/cias/templates.json")?;
     rack.servers[successor].assert_output(
         "echo $(ls /mnt/mfs/a/images/9000) $(grep -c '^sshkeys: .*%20AAAA' /etc/pve/nodes/*/qemu-server/9000.conf)",
         "base-9000-disk-0.raw vm-9000-cloudinit.raw 1",

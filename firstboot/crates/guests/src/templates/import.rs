@@ -5,56 +5,80 @@ use std::os::unix::fs::FileExt;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
+use cias_host::clock;
 use cias_host::outcome::ErrorClass;
 use cias_host::system::{Sysroot, System};
-use cias_host::{clock, files};
 use cias_platform::cluster::conf;
+use cias_platform::guests::settings::GuestSettings;
 use cias_platform::guests::volume::VolumeLocation;
 use cias_platform::guests::{GuestKind, config, template};
+use cias_platform::storage::{MOOSEFS_MOUNT_POINT, Storage};
 use cias_platform::{pmxcfs, storage_status};
 use cias_site::Site;
 use cias_site::template::{ImageSource, TemplateConfig};
 use cias_state::shared_storage::SharedStorage;
 use cias_storage::definitions::config::GUEST_STORAGE;
 use cias_storage::definitions::step::has_outdated_site;
+use cias_storage::moosefs::file_health;
+use cias_storage::recovery::hold::RECOVERING_MARKER;
 
-use super::record::{self, TemplateState};
+use super::leftovers::{self, BEGUN_IMPORT, BegunImport};
+use super::record::{ImportedTemplate, MADE_TEMPLATES};
 
-/// A lone founder gives way to another cluster only while it has no guest, so it waits this long
-/// after its boot for other servers.
+/// A lone founder cannot give way to another cluster during an import, so it waits this long after
+/// its boot for other servers.
 const LONE_NODE_DELAY: Duration = Duration::from_mins(10);
 
 /// Where a qcow2 file has the size of its disk.
 const QCOW2_SIZE_OFFSET: u64 = 24;
 
-/// Makes the template of `entry`, unless that has been done before.
 pub(super) fn make(system: &System, site: &Site, entry: &TemplateConfig, me: &str) -> Result<()> {
     let root = &system.root;
     let TemplateConfig { name, vmid, .. } = entry;
-    if record::state_of(root, name)?.is_some() || has_outdated_site(root)? {
-        return Ok(());
-    }
-    if config::read_anywhere(root, *vmid)?.is_some_and(|it| record::is_template_named(&it, name)) {
-        return record::change(root, name, None, || Ok(Some(TemplateState::Made)));
-    }
-    if system.runner.now() < LONE_NODE_DELAY && conf::configured_nodes(root)?.len() < 2 {
-        return Err(ErrorClass::TryLater.error("it waits up to ten minutes for a second node"));
-    }
+    leftovers::remove(system)?;
 
+    let is_in_place = config::read_anywhere(root, *vmid)?.is_some_and(|guest| {
+        let settings = GuestSettings::parse(guest.kind, &guest.text);
+        settings.is_template() && settings.name() == Some(name)
+    });
+    let imported = if is_in_place {
+        None
+    } else {
+        Some(import(system, site, entry, me)?)
+    };
+    log::info!("template {name}: it is the guest {vmid} now");
+    MADE_TEMPLATES.update(root, |made| drop(made.insert(name.clone(), imported)))
+}
+
+fn import(
+    system: &System,
+    site: &Site,
+    entry: &TemplateConfig,
+    me: &str,
+) -> Result<ImportedTemplate> {
+    let (root, vmid) = (&system.root, entry.vmid);
     let storage = match &entry.storage {
         Some(storage) => storage,
         None if SharedStorage::of(root, site).has_ceph() => cias_site::ceph::POOL,
         None => GUEST_STORAGE,
     };
-    free_bytes(root, me, storage)?;
-    let storages = config::read_storages(root)?;
-    let definition = storages.get(storage);
-    let definition = definition
-        .filter(|it| VolumeLocation::of(it) != VolumeLocation::Local)
-        .with_context(|| format!("{storage} is not shared: set another template.storage"))?;
-    require_unused_vmid(system, *vmid, storage)?;
+    let Some(definition) = config::read_storages(root)?.remove(storage) else {
+        let is_declared = entry.storage.is_none() || site.storage.iter().any(|it| it.name == storage);
+        ensure!(
+            is_declared,
+            "the cluster has no storage {storage}: correct template.storage"
+        );
+        return wait_for(&format!("the storage {storage}"));
+    };
+    ensure!(
+        VolumeLocation::of(&definition) != VolumeLocation::Local,
+        "{storage} is not shared: set another template.storage"
+    );
+    require_ready(system, vmid, storage, me)?;
 
     fetch_image(system, entry, me)?;
+    // The download may have taken hours.
+    require_ready(system, vmid, storage, me)?;
     // `MooseFS` reports its free space without regard to the copies.
     let copies = if storage == GUEST_STORAGE {
         site.moosefs.goal.into()
@@ -68,39 +92,53 @@ pub(super) fn make(system: &System, site: &Site, entry: &TemplateConfig, me: &st
         "it needs {needed_mib} MiB on {storage}, which has {free_mib} MiB left: free some space"
     );
 
-    record::change(root, name, None, || {
-        require_unused_vmid(system, *vmid, storage)?;
-        Ok(Some(TemplateState::Importing {
-            node: me.to_owned(),
-            vmid: *vmid,
-            storage: storage.to_owned(),
-        }))
-    })?;
-    let has_files = definition.directory().is_some();
-    let create = template::create(entry, storage, has_files, &site.site.ssh_keys);
-    let created = system.runner.output(&create);
-    let settled = record::settle(system, name, me, false);
-
-    let output = created?;
+    let begun = BegunImport {
+        node: me.to_owned(),
+        vmid,
+        storage: storage.to_owned(),
+    };
+    BEGUN_IMPORT.write(root, &begun)?;
+    let create = template::create(entry, storage, &definition, &site.site.ssh_keys);
+    // The command's line is too long for a finding.
+    let output = system.runner.output(&create)?;
     ensure!(
         output.code == 0,
         "`qm create` has failed: {}",
         create.failure(&output)
     );
-    log::info!("template {name}: it is the guest {vmid} now");
-    settled
+
+    Ok(ImportedTemplate {
+        vmid,
+        config: root.read_text(&config::vm_config_file(me, vmid))?,
+        chunks: chunks_of(system, &definition, vmid)?,
+    })
+}
+
+fn wait_for<T>(what: &str) -> Result<T> {
+    Err(ErrorClass::TryLater.error(format!("it waits for {what}")))
 }
 
 /// Asks pvestatd's last report, so that waiting for a storage starts no program.
 fn free_bytes(root: &Sysroot, me: &str, storage: &str) -> Result<u64> {
     match storage_status::reported(root, me, Some(clock::unix_now())).get(storage) {
         Some(usage) => Ok(usage.free_bytes),
-        None => Err(ErrorClass::TryLater.error(format!("it waits for the storage {storage}"))),
+        None => wait_for(&format!("the storage {storage}")),
     }
 }
 
-fn require_unused_vmid(system: &System, vmid: u32, storage: &str) -> Result<()> {
+fn require_ready(system: &System, vmid: u32, storage: &str, me: &str) -> Result<()> {
     let root = &system.root;
+    if has_outdated_site(root)? || root.try_exists(RECOVERING_MARKER)? {
+        return wait_for("`cias site apply` or `cias recover`");
+    }
+    if system.runner.now() < LONE_NODE_DELAY && conf::configured_nodes(root)?.len() < 2 {
+        return wait_for("a second node, until ten minutes after the boot");
+    }
+    free_bytes(root, me, storage)?;
+
+    if let Some(path) = config::restore_placeholder(root, vmid)? {
+        return wait_for(&format!("the node of {path} to finish or remove it"));
+    }
     let is_set_aside_on = |node: &String| {
         let files = GuestKind::ALL.map(|kind| config::set_aside_file(kind, node, vmid));
         files.iter().any(|file| root.exists(file))
@@ -111,9 +149,20 @@ fn require_unused_vmid(system: &System, vmid: u32, storage: &str) -> Result<()> 
         bail!("another guest has the VMID {vmid}: set another template.vmid");
     }
     if let Some(disk) = template::disks_of(system.runner, storage, vmid)?.first() {
-        bail!("the disk {disk} has the VMID {vmid}: set another template.vmid");
+        bail!("the disk {disk} has the VMID {vmid}: remove it, or set another template.vmid");
     }
     Ok(())
+}
+
+fn chunks_of(system: &System, storage: &Storage, vmid: u32) -> Result<Vec<u64>> {
+    let on_moosefs = storage.directory().filter(|it| it.starts_with(MOOSEFS_MOUNT_POINT));
+    let Some(directory) = on_moosefs.map(|it| format!("{it}/images/{vmid}")) else {
+        return Ok(Vec::new());
+    };
+    let names = system.root.try_list_dir(&directory)?;
+    let files = Vec::from_iter(names.iter().map(|name| format!("{directory}/{name}")));
+    let chunks = file_health::list_chunks(system, &files, false)?;
+    Ok(chunks.iter().map(|chunk| chunk.id).collect())
 }
 
 fn fetch_image(system: &System, entry: &TemplateConfig, me: &str) -> Result<()> {
@@ -130,7 +179,6 @@ fn fetch_image(system: &System, entry: &TemplateConfig, me: &str) -> Result<()> 
 
     let max_bytes = free_bytes(root, me, "local")? / 2;
     let download = template::download(url, checksum, &entry.image_name(), max_bytes);
-    files::remove(&root.path(&path))?;
     let output = system.runner.output(&download)?;
     if root.try_exists(&path)? {
         return Ok(());

@@ -2,117 +2,102 @@
 //! take hours or fail, and must hold nothing up.
 
 mod import;
-mod record;
+pub(crate) mod leftovers;
+pub mod record;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use anyhow::Result;
-use cias_host::files;
+use anyhow::{Error, Result};
 use cias_host::outcome::ErrorClass;
-use cias_host::system::System;
+use cias_host::system::{Sysroot, System};
 use cias_platform::json_file::{JsonFile, Lenient};
 use cias_site::Site;
-use cias_site::template::{DOWNLOAD_PREFIX, IMAGES_ON_NODE, TemplateConfig};
+use cias_site::template::TemplateConfig;
 use cias_state::backoff::Backoff;
-use serde::{Deserialize, Serialize};
+use cias_status_page::promises::{Problem, PromiseState};
 
-pub use self::record::{TEMPLATE_RECORD, TemplateState};
-
-pub(crate) const TEMPLATE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
+pub(crate) const TEMPLATE_CHECK_INTERVAL: Duration = Duration::from_secs(15);
 
 /// A second download seldom has another checksum, and costs its server as much as the first.
 const DELAY_AFTER_WRONG_CHECKSUM: Duration = Duration::from_hours(24);
 
-/// What keeps this node from finishing a template, by the template's name.
-pub const TEMPLATE_OBSTACLES: JsonFile<BTreeMap<String, TemplateObstacle>, Lenient> =
-    JsonFile::local("/run/cias/template-obstacles.json", 0o600);
-
-#[derive(Serialize, Deserialize)]
-pub struct TemplateObstacle {
-    pub reason: String,
-    /// Otherwise the node only waits.
-    pub is_failure: bool,
-}
+/// On the Master, one for each template that is not made yet.
+pub const TEMPLATE_PROBLEMS: JsonFile<Vec<Problem>, Lenient> =
+    JsonFile::local("/run/cias/template-problems.json", 0o600);
 
 #[derive(Default)]
 pub(crate) struct TemplateMaker {
-    /// The site's entries in the last round, and whether this node was the Master.
-    last_inputs: (Vec<TemplateConfig>, bool),
-    /// For each template that has failed, its delays and the time of its next attempt.
-    retries: BTreeMap<String, (Backoff, Duration)>,
+    /// A changed entry is another key, so it is tried at once.
+    unfinished: BTreeMap<TemplateConfig, Attempts>,
+}
+
+#[derive(Default)]
+struct Attempts {
+    last_error: Option<(PromiseState, String)>,
+    backoff: Backoff,
+    next_at: Duration,
 }
 
 impl TemplateMaker {
-    /// Runs on every node, because a former Master may have begun an import.
-    pub(crate) fn run(
-        &mut self,
-        system: &System,
-        site: &Site,
-        me: &str,
-        is_master: bool,
-    ) -> Result<()> {
+    pub(crate) fn run_as_master(&mut self, system: &System, site: &Site, me: &str) -> Result<()> {
         let root = &system.root;
-        let inputs = (site.template.clone(), is_master);
-        if inputs != self.last_inputs {
-            self.retries.clear();
-            self.last_inputs = inputs;
-        }
+        self.unfinished.retain(|it, _| site.template.contains(it));
 
-        // An import may outlive its entry.
-        let mut names = BTreeSet::from_iter(TEMPLATE_RECORD.read_or_default(root)?.into_keys());
-        names.extend(site.template.iter().map(|it| it.name.clone()));
-        let mut obstacles = TEMPLATE_OBSTACLES.read_or_default(root);
-        obstacles.retain(|name, _| names.contains(name));
-
-        for name in names {
-            if self
-                .retries
-                .get(&name)
-                .is_some_and(|(_, due)| system.runner.now() < *due)
+        for entry in &site.template {
+            if record::is_made(root, &entry.name)? {
+                self.unfinished.remove(entry);
+            } else if self.unfinished.entry(entry.clone()).or_default().next_at
+                <= system.runner.now()
             {
-                continue;
-            }
-            let entry = site.template.iter().find(|it| is_master && it.name == name);
-            let result = record::settle(system, &name, me, is_master)
-                .and_then(|()| entry.map_or(Ok(()), |it| import::make(system, site, it, me)));
-            match result {
-                Ok(()) => obstacles.remove(&name),
-                Err(error) => obstacles.insert(name.clone(), self.postpone(system, name, &error)),
-            };
-        }
-        TEMPLATE_OBSTACLES.write_if_changed(root, &obstacles)?;
-
-        // This includes the part of a download that a power cut has left.
-        for name in root.list_dir(IMAGES_ON_NODE) {
-            if name.starts_with(DOWNLOAD_PREFIX) {
-                files::remove(&root.path(IMAGES_ON_NODE).join(name))?;
+                self.publish(root)?;
+                match import::make(system, site, entry, me) {
+                    Ok(()) => drop(self.unfinished.remove(entry)),
+                    Err(error) => self.postpone(entry, &error, system.runner.now()),
+                }
             }
         }
-        Ok(())
+        self.publish(root)?;
+        leftovers::remove(system)
     }
 
-    fn postpone(
-        &mut self,
-        system: &System,
-        name: String,
-        error: &anyhow::Error,
-    ) -> TemplateObstacle {
+    /// A former Master may have begun an import.
+    pub(crate) fn run_as_other_node(&mut self, system: &System) -> Result<()> {
+        self.unfinished.clear();
+        self.publish(&system.root)?;
+        leftovers::remove(system)
+    }
+
+    fn postpone(&mut self, entry: &TemplateConfig, error: &Error, now: Duration) {
+        let attempts = self.unfinished.entry(entry.clone()).or_default();
         let reason = format!("{error:#}");
-        let is_failure = ErrorClass::of(error) != ErrorClass::TryLater;
-        if is_failure {
-            log::warn!("template {name}: {reason}");
-            let (backoff, due) = self.retries.entry(name).or_default();
-            let delay = if reason.contains("checksum mismatch") {
-                DELAY_AFTER_WRONG_CHECKSUM
-            } else {
-                // Each attempt may download the image again.
-                backoff.next_delay(&reason) * 3
-            };
-            *due = system.runner.now() + delay;
+        if ErrorClass::of(error) == ErrorClass::TryLater {
+            attempts.last_error = Some((PromiseState::Pending, reason));
+            return;
         }
-        TemplateObstacle { reason, is_failure }
+
+        log::warn!("template {}: {reason}", entry.name);
+        let delay = if reason.contains("checksum mismatch") {
+            DELAY_AFTER_WRONG_CHECKSUM
+        } else {
+            // Each attempt may download the image again.
+            attempts.backoff.next_delay(&reason) * 3
+        };
+        attempts.next_at = now + delay;
+        attempts.last_error = Some((PromiseState::Warning, reason));
+    }
+
+    fn publish(&self, root: &Sysroot) -> Result<()> {
+        let mut problems = Vec::new();
+        for (TemplateConfig { name, .. }, attempts) in &self.unfinished {
+            let first = (PromiseState::Pending, "the Master is at work".to_owned());
+            let (state, reason) = attempts.last_error.clone().unwrap_or(first);
+            let message = format!("the template {name} is not made yet: {reason}");
+            problems.push(Problem::new(state, format!("template:{name}"), message));
+        }
+        TEMPLATE_PROBLEMS.write_if_changed(root, &problems)?;
+        Ok(())
     }
 }

@@ -1,3 +1,4 @@
+use std::io::Write;
 use std::time::Duration;
 
 use cias_host::clock;
@@ -11,15 +12,16 @@ use cias_platform::testing::mark_as_pve9;
 use cias_site::Site;
 use cias_site::testing::example_with;
 
-use super::{TEMPLATE_OBSTACLES, TemplateMaker};
+use super::{TEMPLATE_PROBLEMS, TemplateMaker, record};
 
 const DISKS: &str = "/mnt/mfs/a/images/9000";
 const DOWNLOAD: &str = "/var/lib/vz/import/cias-download-deb.qcow2";
+const BEGUN: &str = "/var/lib/cias/template-import.json";
 const FINISHED: &str = "name: deb\nscsi0: a_mfs:9000/base-9000-disk-0.qcow2\ntemplate: 1\n";
 
-fn site() -> Site {
+fn site_with(keys: &str) -> Site {
     example_with(&format!(
-        "[[template]]\nname = 'deb'\nvmid = 9000\nurl = 'http://192.0.2.1/a.img'\nchecksum = '{}'\n",
+        "[[template]]\nname = 'deb'\nvmid = 9000\nurl = 'http://192.0.2.1/a.img'\nchecksum = '{}'\n{keys}\n",
         "0".repeat(64)
     ))
 }
@@ -29,11 +31,11 @@ fn config(node: &str) -> String {
 }
 
 /// The nodes `a` and `b` share this tree. Its `MooseFS` has 100 MiB left.
-struct Cluster(Tree);
+struct Cluster(Tree, Site);
 
 impl Cluster {
     fn new() -> Self {
-        let cluster = Self(Tree::from_text("/run/cias/\n/proc/\n"));
+        let cluster = Self(Tree::from_text("/run/cias/\n/var/lib/cias/\n/proc/\n"), site_with(""));
         cluster.set_online(1);
         mark_as_pve9(&cluster.0.root());
         cluster.put("/etc/pve/corosync.conf", &corosync_conf(&["a", "b"]));
@@ -71,6 +73,10 @@ impl Cluster {
                 );
                 put(&for_qm.path(&config(node)), FINISHED);
             })
+            .speaks(|mut mfsfileinfo| {
+                let chunk = "chunk 0: 000000000000001A_00000001 / (id:26 ver:1)";
+                writeln!(mfsfileinfo, "{DISKS}/base-9000-disk-0.qcow2:\n{chunk}").unwrap();
+            })
             .answers("pvesm list", move |_| list_disks(&for_list))
             .answers("pvesm free", move |line| {
                 let name = line.rsplit('/').next().unwrap().trim_end_matches('\'');
@@ -79,19 +85,25 @@ impl Cluster {
             })
     }
 
-    /// One round of a new agent on the Master. Returns the obstacle.
+    /// One round of a new agent on the Master. Returns the state and the reason of its problem.
     fn run(&self, fake: &Pve9Fake, master: &str) -> String {
         self.run_with(&mut TemplateMaker::default(), fake, master)
     }
 
     fn run_with(&self, maker: &mut TemplateMaker, fake: &Pve9Fake, master: &str) -> String {
         let root = self.0.root();
-        maker
-            .run(&fake.on(root.clone()), &site(), master, true)
-            .unwrap();
-        assert!(!root.exists(DOWNLOAD));
-        let obstacle = TEMPLATE_OBSTACLES.read_or_default(&root).remove("deb");
-        obstacle.map_or_default(|it| it.reason)
+        let system = fake.on(root.clone());
+        // The agent logs an error, and goes on with the next round.
+        if maker.run_as_master(&system, &self.1, master).is_ok() {
+            assert!(!root.exists(DOWNLOAD));
+        }
+        let problem = TEMPLATE_PROBLEMS.read_or_default(&root).pop();
+        problem.map_or_default(|it| format!("{:?}{}", it.state, it.message.split_once("yet").unwrap().1))
+    }
+
+    fn run_as_other_node(&self, fake: &Pve9Fake) {
+        let system = fake.on(self.0.root());
+        TemplateMaker::default().run_as_other_node(&system).unwrap();
     }
 
     fn assert_one_template(&self) {
@@ -103,9 +115,8 @@ impl Cluster {
 
     /// What a power cut leaves on `a` in the middle of `qm create`.
     fn interrupt_import(&self) {
-        self.run(&self.programs("a", 1).cut_after("qm create"), "a");
-        let importing = r#"{"deb":{"importing":{"node":"a","vmid":9000,"storage":"a_mfs"}}}"#;
-        self.put("/etc/pve/priv/cias/templates.json", importing);
+        self.put(BEGUN, r#"{"node":"a","vmid":9000,"storage":"a_mfs"}"#);
+        self.put(&format!("{DISKS}/vm-9000-disk-0.qcow2"), "");
         self.put(&config("a"), "lock: create\n");
     }
 }
@@ -154,23 +165,93 @@ fn the_same_or_the_next_master_finishes_after_a_cut_at_each_command() {
 }
 
 #[test]
-fn half_an_import_is_removed_only_when_it_no_longer_runs() {
+fn an_import_is_recorded_before_it_begins_and_forgotten_afterwards() {
+    let cluster = Cluster::new();
+    let root = cluster.0.root();
+    let fake = Pve9Fake::default().does("qm create", move || assert!(root.exists(BEGUN)));
+    let image = cluster.0.root().path(DOWNLOAD);
+    let fake = fake.does("prlimit", move || put(&image, [0; 32]));
+    cluster.run(&fake, "a");
+    assert_eq!(count(&fake, "qm create"), 1);
+    assert!(!cluster.0.root().exists(BEGUN));
+}
+
+#[test]
+fn half_an_import_is_removed_only_when_nothing_writes_to_it() {
     let cluster = Cluster::new();
     cluster.interrupt_import();
-    cluster.put(
-        "/proc/7/cmdline",
-        "task UPID:a:1:2:3:qmcreate:9000:root@pam:\0",
-    );
-    for master in ["a", "b"] {
-        let fake = cluster.programs(master, 1);
-        assert_eq!(cluster.run(&fake, master), "a is importing it");
+    for writer in [
+        "task UPID:a:1:2:3:qmcreate:9000:root@pam:\0".to_owned(),
+        format!("/usr/bin/qemu-img\0convert\0{DOWNLOAD}\0/dev/san/vm-9000-disk-0\0"),
+    ] {
+        cluster.put("/proc/7/cmdline", &writer);
+        let fake = cluster.programs("a", 1);
+        assert_eq!(cluster.run(&fake, "a"), "Pending: an import is still running");
         assert_eq!(count(&fake, ""), 0);
     }
 
-    cluster.set_online(0);
     cluster.put("/proc/7/cmdline", "");
-    assert_eq!(cluster.run(&cluster.programs("b", 1), "b"), "");
+    assert_eq!(cluster.run(&cluster.programs("a", 1), "a"), "");
     cluster.assert_one_template();
+}
+
+#[test]
+fn only_the_node_of_an_import_removes_it_even_if_that_is_offline() {
+    let cluster = Cluster::new();
+    cluster.interrupt_import();
+    let (begun, on_a) = (cluster.0.root().path(BEGUN), cluster.0.path().join("on-a"));
+    std::fs::rename(&begun, &on_a).unwrap();
+    cluster.set_online(0);
+
+    let fake = cluster.programs("b", 1);
+    let wanted = format!("Pending: it waits for the node of {}", config("a"));
+    assert!(cluster.run(&fake, "b").starts_with(&wanted));
+    assert_eq!(count(&fake, ""), 0);
+
+    std::fs::rename(&on_a, &begun).unwrap();
+    cluster.run_as_other_node(&cluster.programs("a", 1));
+    assert_eq!(cluster.run(&fake, "b"), "");
+    cluster.assert_one_template();
+}
+
+#[test]
+fn lvm_gets_the_image_as_a_volume_because_it_has_no_base_images() {
+    let cluster = Cluster::new();
+    cluster.put("/etc/pve/storage.cfg", "lvm: a_mfs\n\tvgname san\n\tshared 1\n");
+    let fake = cluster.programs("a", 1);
+    assert_eq!(cluster.run(&fake, "a"), "");
+    let disk = "a_mfs:0,import-from=local:import/cias-download-deb.qcow2,discard=on ";
+    assert!(fake.lines().join("\n").replace('\'', "").contains(disk));
+}
+
+#[test]
+fn a_storage_that_nothing_defines_is_a_warning_at_once() {
+    let mut cluster = Cluster::new();
+    cluster.put("/etc/pve/storage.cfg", "");
+    let declared = "storage = 'san'\n[[storage]]\nname = 'san'\ntype = 'lvm'\nvgname = 'san'";
+    for (keys, wanted) in [
+        ("", "Pending: it waits for the storage a_mfs"),
+        (declared, "Pending: it waits for the storage san"),
+        ("storage = 'amfs'", "Warning: the cluster has no storage amfs: correct template.storage"),
+    ] {
+        cluster.1 = site_with(keys);
+        assert_eq!(cluster.run(&cluster.programs("a", 1), "a"), wanted);
+    }
+}
+
+#[test]
+fn a_recovery_forgets_a_template_unless_it_was_changed() {
+    for (text, is_kept) in [(FINISHED, false), ("name: deb\ntemplate: 1\n", true)] {
+        let cluster = Cluster::new();
+        let root = cluster.0.root();
+        cluster.run(&cluster.programs("a", 1), "a");
+        assert_eq!(record::untouched(&root).unwrap()[&config("a")].chunks, [26]);
+
+        cluster.put(&config("a"), text);
+        record::forget_untouched(&root).unwrap();
+        assert_eq!(root.exists(&config("a")), is_kept);
+        assert!(!record::is_made(&root, "deb").unwrap());
+    }
 }
 
 #[test]
@@ -181,6 +262,7 @@ fn an_import_that_has_ended_unseen_counts() {
     let fake = cluster.programs("a", 1);
     assert_eq!(cluster.run(&fake, "a"), "");
     assert_eq!(count(&fake, ""), 0);
+    assert!(record::is_made(&cluster.0.root(), "deb").unwrap());
 }
 
 #[test]
@@ -196,7 +278,7 @@ fn a_guest_that_has_taken_the_vmid_of_an_import_keeps_its_disks() {
         cluster.put(&config(node), text);
 
         let fake = cluster.programs("a", 1);
-        assert!(cluster.run(&fake, "a").starts_with("another guest has"));
+        assert_ne!(cluster.run(&fake, "a"), "");
         assert_eq!(count(&fake, ""), 0);
         assert_eq!(cluster.0.root().read_text(&config(node)).unwrap(), text);
     }
@@ -206,7 +288,7 @@ fn a_guest_that_has_taken_the_vmid_of_an_import_keeps_its_disks() {
 fn each_obstacle_is_named_and_nothing_is_created() {
     let lone = corosync_conf(&["a"]);
     for (path, text, mib, reason) in [
-        ("/etc/pve/nodes/b/lxc/9000.conf", "", 1, "another guest has"),
+        ("/etc/pve/nodes/b/lxc/9000.conf", "hostname: theirs\n", 1, "another guest has"),
         (
             "/etc/pve/nodes/b/qemu-server/9000.conf.dead",
             "",
@@ -230,7 +312,10 @@ fn each_obstacle_is_named_and_nothing_is_created() {
             "/etc/pve/corosync.conf",
             &lone,
             1,
-            "it waits up to ten minutes",
+            "it waits for a second node",
+        ),
+        (
+"/var/lib/cias/recovering", "", 1, "`cias recover`",
         ),
         (
             "/other",
@@ -243,7 +328,7 @@ fn each_obstacle_is_named_and_nothing_is_created() {
         cluster.put(path, text);
         let fake = cluster.programs("a", mib);
         let found = cluster.run(&fake, "a");
-        assert!(found.starts_with(reason), "{path}: {found}");
+        assert!(found.contains(reason), "{path}: {found}");
         assert_eq!(count(&fake, "qm") + count(&fake, "pvesm free"), 0);
     }
 }

@@ -39,7 +39,6 @@ mod sshd;
 pub mod storage;
 mod storage_access;
 mod survival;
-mod templates;
 pub(crate) mod unfinished;
 mod updates;
 mod write;
@@ -172,7 +171,7 @@ pub(crate) static PROBES: &[Probe] = &[
     Probe::routine("drive-cache", 300, || Box::new(drive_cache::check_drive_cache)).with_quorum(),
     Probe::routine("set-aside", 300, || Box::new(unfinished::check_set_aside_disks)).with_quorum(),
     Probe::routine("hook", 60, || Box::new(unfinished::check_hooks)).with_quorum(),
-    Probe::routine("template", 30, || Box::new(templates::check)).with_quorum().certain(),
+    Probe::routine("template", 30, || Box::new(unfinished::check_templates)).with_quorum().certain(),
     Probe::routine("pending-updates", 60, || Box::new(updates::check)).certain(),
     Probe::on_request("setup", || Box::new(host::check_setup)),
     Probe::on_request("system-ext3", || Box::new(disks::check_system_ext3)),

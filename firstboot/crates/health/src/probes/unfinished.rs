@@ -4,6 +4,7 @@ use anyhow::Result;
 use cias_cluster::peers;
 use cias_guests::set_aside;
 use cias_guests::takeover::site_maintenance;
+use cias_guests::templates::TEMPLATE_PROBLEMS;
 use cias_hooks::HookState;
 use cias_host::files;
 use cias_host::system::{Sysroot, System};
@@ -158,6 +159,10 @@ pub(super) fn check_maintenance(system: &System, _: &ProbedNode) -> Result<Vec<P
         ));
     }
     Ok(problems)
+}
+
+pub(super) fn check_templates(system: &System, _: &ProbedNode) -> Vec<Problem> {
+    TEMPLATE_PROBLEMS.read_or_default(&system.root)
 }
 
 /// The hooks that have failed or were interrupted: each node reports its own, and the Master those

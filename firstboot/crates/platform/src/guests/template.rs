@@ -4,9 +4,11 @@ use std::time::Duration;
 
 use anyhow::Result;
 use cias_host::runner::{Command, Runner};
+use cias_host::system::Sysroot;
 use cias_site::template::TemplateConfig;
 
 use super::commands::as_task;
+use crate::storage::Storage;
 
 /// For downloading or importing an image.
 const TRANSFER_TIMEOUT: Duration = Duration::from_hours(2);
@@ -37,12 +39,17 @@ pub fn download(url: &str, checksum: &str, name: &str, max_bytes: u64) -> Comman
 pub fn create(
     template: &TemplateConfig,
     storage: &str,
-    has_files: bool,
+    definition: &Storage,
     ssh_keys: &[String],
 ) -> Command {
     // A raw file cannot have snapshots.
-    let format = if has_files { ",format=qcow2" } else { "" };
-    let image = template.image_on_node();
+    let format = definition.directory().map_or("", |_| ",format=qcow2");
+    // The import of a path ends by making a base image, which LVM cannot. That of a volume does not.
+    let image = if definition.kind == "lvm" {
+        format!("local:import/{}", template.image_name())
+    } else {
+        template.image_on_node()
+    };
     let disk = format!("{storage}:0,import-from={image},discard=on{format}");
     let command = as_task(Command::new("qm"))
         .args([
@@ -60,6 +67,13 @@ pub fn create(
     command
         .args(["--sshkeys", "/dev/stdin"])
         .stdin(ssh_keys.join("\n"))
+}
+
+/// Whether [`create`] is at work on this node. `qm`, its task and `qemu-img` each outlive a caller
+/// that is killed, and the first and the last name the image.
+pub fn is_being_created(root: &Sysroot, vmid: u32) -> bool {
+    let names_image = |words: &[&str]| words.iter().any(|it| it.contains("import/cias-"));
+    super::local::is_being_moved(root, vmid) || !root.find_processes(names_image).is_empty()
 }
 
 /// The disks on `storage` that belong to `vmid`, whether or not there is such a guest.

@@ -10,6 +10,7 @@ use std::path::Path;
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use cias_cluster::last_cluster::MEMBER_OF_FILE;
 use cias_cluster::ledger_store;
+use cias_guests::templates;
 use cias_host::mounts;
 use cias_host::system::Sysroot;
 use cias_master::management_files::guests::GUEST_LIST_HEADER;
@@ -128,8 +129,14 @@ fn ensure_unused(root: &Sysroot) -> Result<()> {
 }
 
 fn ensure_no_guests_or_data(root: &Sysroot, disks: &[String]) -> Result<()> {
+    let mut template_chunks = Vec::new();
     if may_have_used_pmxcfs(root)? {
-        if let Some(id) = GuestList::read(root)?.ids.keys().next() {
+        let mut guests = GuestList::read(root)?.ids;
+        for template in templates::record::untouched(root)?.into_values() {
+            guests.remove(&template.vmid);
+            template_chunks.extend(template.chunks);
+        }
+        if let Some(id) = guests.keys().next() {
             bail!("it has the guest {id}");
         }
         ensure_no_own_settings(root)?;
@@ -139,8 +146,10 @@ fn ensure_no_guests_or_data(root: &Sysroot, disks: &[String]) -> Result<()> {
 
     for point in disks {
         for chunk in chunks::list(root, point)? {
+            let parsed = chunk.rsplit('/').next().and_then(chunk_file::parse_name);
             ensure!(
-                is_management_chunk(&root.path(point).join(chunk)),
+                parsed.is_some_and(|(id, _)| template_chunks.contains(&id))
+                    || is_management_chunk(&root.path(point).join(chunk)),
                 "{point} has data of files in its MooseFS, or in the trash there"
             );
         }
@@ -195,7 +204,8 @@ fn is_management_chunk(path: &Path) -> bool {
         || write_probe::read_single_block(path).is_some_and(is_inventory)
 }
 
-/// Directories, links, the gateway's archive and the ISO's cloud images are there from the setup on, and do not count.
+/// Directories, links, the gateway's archive and the ISO's cloud images come with the setup, and do
+/// not count.
 fn ensure_no_files(root: &Sysroot, directory: &Path) -> Result<()> {
     let context = || format!("reading {}", directory.display());
     let entries = match std::fs::read_dir(directory) {
@@ -210,10 +220,7 @@ fn ensure_no_files(root: &Sysroot, directory: &Path) -> Result<()> {
         let is_archive = path
             .to_string_lossy()
             .starts_with(&*root.path(ARCHIVE_ON_NODE).to_string_lossy());
-        let is_image = entry
-            .file_name()
-            .to_string_lossy()
-            .starts_with(SHIPPED_IMAGE_PREFIX);
+        let is_image = path.to_string_lossy().contains(SHIPPED_IMAGE_PREFIX);
         ensure!(
             !kind.is_file() || is_archive || is_image,
             "it has the file {}",
@@ -272,6 +279,29 @@ mod tests {
         std::fs::remove_file(root.path(METADATA)).unwrap();
         assert_eq!(examine(&root), LoneVerdict::Unused);
         assert_eq!(disks_of_own_file_system(&root).unwrap(), [""; 0]);
+    }
+
+    #[test]
+    fn a_template_of_the_site_is_no_use_until_it_is_changed() {
+        let config = "/etc/pve/nodes/m/qemu-server/9000.conf";
+        let other_chunk = "/data/disk1/08/chunk_0000000000000008_00000001.mfs";
+        for (path, text, wanted) in [
+            ("/var/lib/vz/import/cias-image-deb.raw", "x", "Unused"),
+            (config, "template: 1\nmemory: 512\n", "the guest 9000"),
+            (other_chunk, &chunk_with("an ISO"), "/data/disk1 has data"),
+        ] {
+            let tree = founder_with(&[("m", 1)], CHUNK, &chunk_with("the template's disk"));
+            let root = tree.root();
+            let guests = r#"{"ids": {"9000": {"node": "m", "type": "qemu"}}}"#;
+            let record = r#"{"deb": {"vmid": 9000, "config": "template: 1\n", "chunks": [7]}}"#;
+            cluster::put(&root.path("/etc/pve/.vmlist"), guests);
+            cluster::put(&root.path(pmxcfs::cias::TEMPLATES), record);
+            cluster::put(&root.path(config), "template: 1\n");
+            cluster::put(&root.path(path), text);
+
+            let found = format!("{:?}", examine(&root));
+            assert!(found.contains(wanted), "{path}: {found}");
+        }
     }
 
     #[test]

@@ -17,6 +17,7 @@ use std::path::PathBuf;
 use anyhow::{Context, Result};
 use cias_cluster::database;
 use cias_cluster::peers::ClusterPeer;
+use cias_guests::templates;
 use cias_host::system::Sysroot;
 use cias_host::{files, parallel};
 use cias_platform::cluster::durability;
@@ -165,7 +166,9 @@ fn execute(
         RecoveryPhase::PrepareNodes => {
             log::info!("each node protects its chunks");
             plan::require_new_cluster(local_node)?;
-            on_all_nodes(RecoveryStep::Prepare(plan.header.file_system))
+            let done = on_all_nodes(RecoveryStep::Prepare(plan.header.file_system))?;
+            templates::record::forget_untouched(root)?;
+            Ok(done)
         }
         RecoveryPhase::Install => {
             // This comes first, so that the media's file never meets the restored records.

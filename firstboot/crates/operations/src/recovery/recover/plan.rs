@@ -10,8 +10,10 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use cias_cluster::ledger_store;
 use cias_cluster::peers::{self, ClusterPeer};
 use cias_election::founder::ledger::{Ledger, LedgerEntry, LedgerState};
+use cias_guests::templates;
 use cias_host::clock;
 use cias_host::outcome::ErrorClass;
+use cias_host::system::Sysroot;
 use cias_platform::backup_jobs::APPLIED_JOBS_FILE;
 use cias_platform::guests::list::GuestList;
 use cias_platform::{cluster, pmxcfs};
@@ -240,10 +242,15 @@ fn read_given(local_node: &LocalNode, path: &Path) -> Result<FoundBundle> {
 /// Refuses a cluster in which somebody has begun to work.
 pub(super) fn require_new_cluster(local_node: &LocalNode) -> Result<()> {
     participant::require_no_votes(local_node.root)?;
+    require_no_guests(local_node.root, local_node.gateway_vm()?)
+}
 
-    let gateway = local_node.gateway_vm()?;
-    let guests = GuestList::read(local_node.root)?;
-    match guests.ids.keys().find(|id| Some(**id) != gateway) {
+pub(super) fn require_no_guests(root: &Sysroot, gateway: Option<u32>) -> Result<()> {
+    let mut guests = GuestList::read(root)?.ids;
+    for template in templates::record::untouched(root)?.values() {
+        guests.remove(&template.vmid);
+    }
+    match guests.keys().find(|id| Some(**id) != gateway) {
         Some(id) => Err(refused(format!(
             "this cluster has the guest {id}, and only a newly installed one can be recovered into"
         ))),

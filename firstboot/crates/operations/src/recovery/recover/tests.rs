@@ -2,13 +2,14 @@ use std::collections::BTreeMap;
 
 use cias_election::founder::MachineId;
 use cias_election::founder::ledger::{LedgerEntry, LedgerState};
-use cias_host::testing::Tree;
+use cias_host::testing::{Tree, cluster};
 use cias_site::NodeIdentity;
 use cias_storage::recovery::bundle::BundleHeader;
 use cias_storage::recovery::store::FoundBundle;
 use cias_storage::testing::settings_with;
 
 use super::choose::{BundleSource, choose_bundles, match_nodes};
+use super::plan::require_no_guests;
 use super::translate::{RecoveredFiles, translate};
 use crate::common::request::{DiskSurvey, NodeSurvey};
 
@@ -195,4 +196,24 @@ fn guests_on_each_local_storage_may_be_restored() {
     }
 
     assert_eq!(files.guests_with_local_disks(), [102, 103, 104].into());
+}
+
+#[test]
+fn the_sites_own_template_is_no_sign_of_work_until_it_is_changed() {
+    let tree = Tree::from_text("/run/cias/\n");
+    cluster::join(tree.path(), "a", 1, &[("a", 1)]);
+    let root = tree.root();
+    let put = |path: &str, text: &str| cluster::put(&root.path(&format!("/etc/pve/{path}")), text);
+    put(".vmlist", r#"{"ids": {"9000": {"node": "a", "type": "qemu"}}}"#);
+    put(
+        "priv/cias/templates.json",
+        r#"{"deb": {"vmid": 9000, "config": "template: 1\n", "chunks": []}}"#,
+    );
+
+    put("nodes/a/qemu-server/9000.conf", "template: 1\n");
+    require_no_guests(&root, None).unwrap();
+
+    put("nodes/a/qemu-server/9000.conf", "cores: 4\ntemplate: 1\n");
+    let refusal = require_no_guests(&root, None).unwrap_err();
+    assert!(refusal.to_string().contains("the guest 9000"));
 }
