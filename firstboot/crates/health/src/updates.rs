@@ -78,7 +78,8 @@ impl UpdateWatcher {
         let mut ages = UPDATE_AGES.read_or_default(root)?;
 
         let change_times = pending_updates::change_times(root);
-        let is_outdated = change_times != self.change_times || now.abs_diff(self.asked_at) > MAX_ANSWER_SECONDS;
+        let is_outdated =
+            change_times != self.change_times || now.abs_diff(self.asked_at) > MAX_ANSWER_SECONDS;
         // Finding the reason reads all processes. A daemon's restart ends one without changing a file.
         if is_outdated || self.reboot_reason.is_some() {
             self.reboot_reason = reboot::reason(root)?;

@@ -35,7 +35,9 @@ fn modified_at(root: &Sysroot, path: &str) -> Option<SystemTime> {
 /// The answers of [`read`] and [`reboot::reason`] change with these times.
 pub fn change_times(root: &Sysroot) -> Vec<Option<SystemTime>> {
     let of_apt = [LISTS_DIR, "/var/lib/dpkg/status", "/etc/apt/sources.list.d"];
-    let paths = of_apt.iter().chain(&[reboot::REBOOT_REQUIRED, reboot::KERNEL_PIN]);
+    let paths = of_apt
+        .iter()
+        .chain(&[reboot::REBOOT_REQUIRED, reboot::KERNEL_PIN]);
     paths.map(|path| modified_at(root, path)).collect()
 }
 
@@ -51,7 +53,9 @@ pub fn read(system: &System) -> Result<PendingUpdates> {
         if let Some((name, origins)) = line.strip_prefix("Inst ").and_then(|it| it.split_once(' '))
         {
             updates.packages.insert(name.to_owned());
-            if origins.contains("Debian-Security:") || CONFINING_PACKAGES.iter().any(|it| name.starts_with(it)) {
+            if origins.contains("Debian-Security:")
+                || CONFINING_PACKAGES.iter().any(|it| name.starts_with(it))
+            {
                 updates.security_packages.insert(name.to_owned());
             }
         }
@@ -114,9 +118,17 @@ mod tests {
         let updates = read(&fake.on(Tree::from_text("/etc/\n").root())).unwrap();
         assert_eq!(
             Vec::from_iter(updates.packages),
-            ["a", "debian-security-support", "proxmox-kernel-7.0", "pve-docs"]
+            [
+                "a",
+                "debian-security-support",
+                "proxmox-kernel-7.0",
+                "pve-docs"
+            ]
         );
-        assert_eq!(Vec::from_iter(updates.security_packages), ["a", "proxmox-kernel-7.0"]);
+        assert_eq!(
+            Vec::from_iter(updates.security_packages),
+            ["a", "proxmox-kernel-7.0"]
+        );
     }
 
     #[test]
@@ -128,7 +140,11 @@ mod tests {
         for (targets, files, wanted) in [
             (TARGETS, [(security, 7), (other, 90)], None),
             (TARGETS, [(security, 9), (other, 0)], Some(old)),
-            (TARGETS, [("d.org_dists_x_InRelease", 0), (other, 0)], Some(never)),
+            (
+                TARGETS,
+                [("d.org_dists_x_InRelease", 0), (other, 0)],
+                Some(never),
+            ),
             (only_other, [(security, 0), (other, 0)], Some(old)),
         ] {
             let tree = Tree::from_text(&format!("{LISTS_DIR}/\n"));

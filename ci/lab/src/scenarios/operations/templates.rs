@@ -89,10 +89,16 @@ pub(super) fn run(rack: &mut Rack) -> Result<()> {
     rack.wait_on(other, "test -e /mnt/mfs/a/images/9000/vm-9000-disk-0.raw")?;
     rack.cut_power(&[master])?;
     let successor = rack.wait_for_holder_of_vip()?;
-    rack.wait_on(successor, "grep 'waits for the node of' /run/cias/template-problems.json")?;
+    rack.wait_on(
+        successor,
+        "grep 'waits for the node of' /run/cias/template-problems.json",
+    )?;
     rack.servers[successor].run("test -e /mnt/mfs/a/images/9000/vm-9000-disk-0.raw")?;
     rack.servers[master].power_on()?;
-    rack.wait_on(successor, r"grep 'chunks.:\[[0-9]' /etc/pve/priv/cias/templates.json")?;
+    rack.wait_on(
+        successor,
+        r"grep 'chunks.:\[[0-9]' /etc/pve/priv/cias/templates.json",
+    )?;
     rack.servers[successor].assert_output(
         "echo $(ls /mnt/mfs/a/images/9000) $(grep -c '^sshkeys: .*%20AAAA' /etc/pve/nodes/*/qemu-server/9000.conf)",
         "base-9000-disk-0.raw vm-9000-cloudinit.raw 1",

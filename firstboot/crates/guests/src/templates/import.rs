@@ -63,7 +63,8 @@ fn import(
         None => GUEST_STORAGE,
     };
     let Some(definition) = config::read_storages(root)?.remove(storage) else {
-        let is_declared = entry.storage.is_none() || site.storage.iter().any(|it| it.name == storage);
+        let is_declared =
+            entry.storage.is_none() || site.storage.iter().any(|it| it.name == storage);
         ensure!(
             is_declared,
             "the cluster has no storage {storage}: correct template.storage"
@@ -155,7 +156,9 @@ fn require_ready(system: &System, vmid: u32, storage: &str, me: &str) -> Result<
 }
 
 fn chunks_of(system: &System, storage: &Storage, vmid: u32) -> Result<Vec<u64>> {
-    let on_moosefs = storage.directory().filter(|it| it.starts_with(MOOSEFS_MOUNT_POINT));
+    let on_moosefs = storage
+        .directory()
+        .filter(|it| it.starts_with(MOOSEFS_MOUNT_POINT));
     let Some(directory) = on_moosefs.map(|it| format!("{it}/images/{vmid}")) else {
         return Ok(Vec::new());
     };

@@ -19,7 +19,7 @@ use crate::restore::remove_placeholder;
 pub(super) const BEGUN_IMPORT: JsonFile<BegunImport, Replaceable> =
     JsonFile::local("/var/lib/cias/template-import.json", 0o644);
 
-#[derive(Serialize, Deserialize)]
+#[derive(Default, Serialize, Deserialize)]
 pub(crate) struct BegunImport {
     pub(super) node: String,
     pub(super) vmid: u32,

@@ -34,7 +34,11 @@ pub(super) fn is_made(root: &Sysroot, name: &str) -> Result<bool> {
 /// site file alone, so a cluster that has no other guest is still unused.
 pub fn untouched(root: &Sysroot) -> Result<BTreeMap<String, ImportedTemplate>> {
     let mut untouched = BTreeMap::new();
-    for template in MADE_TEMPLATES.read_or_default(root)?.into_values().flatten() {
+    for template in MADE_TEMPLATES
+        .read_or_default(root)?
+        .into_values()
+        .flatten()
+    {
         if let Some(guest) = config::read_anywhere(root, template.vmid)?
             && guest.text == template.config
         {

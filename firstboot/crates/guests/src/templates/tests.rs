@@ -35,7 +35,10 @@ struct Cluster(Tree, Site);
 
 impl Cluster {
     fn new() -> Self {
-        let cluster = Self(Tree::from_text("/run/cias/\n/var/lib/cias/\n/proc/\n"), site_with(""));
+        let cluster = Self(
+            Tree::from_text("/run/cias/\n/var/lib/cias/\n/proc/\n"),
+            site_with(""),
+        );
         cluster.set_online(1);
         mark_as_pve9(&cluster.0.root());
         cluster.put("/etc/pve/corosync.conf", &corosync_conf(&["a", "b"]));
@@ -98,7 +101,9 @@ impl Cluster {
             assert!(!root.exists(DOWNLOAD));
         }
         let problem = TEMPLATE_PROBLEMS.read_or_default(&root).pop();
-        problem.map_or_default(|it| format!("{:?}{}", it.state, it.message.split_once("yet").unwrap().1))
+        problem.map_or_default(|it| {
+            format!("{:?}{}", it.state, it.message.split_once("yet").unwrap().1)
+        })
     }
 
     fn run_as_other_node(&self, fake: &Pve9Fake) {
@@ -186,7 +191,10 @@ fn half_an_import_is_removed_only_when_nothing_writes_to_it() {
     ] {
         cluster.put("/proc/7/cmdline", &writer);
         let fake = cluster.programs("a", 1);
-        assert_eq!(cluster.run(&fake, "a"), "Pending: an import is still running");
+        assert_eq!(
+            cluster.run(&fake, "a"),
+            "Pending: an import is still running"
+        );
         assert_eq!(count(&fake, ""), 0);
     }
 
@@ -217,7 +225,10 @@ fn only_the_node_of_an_import_removes_it_even_if_that_is_offline() {
 #[test]
 fn lvm_gets_the_image_as_a_volume_because_it_has_no_base_images() {
     let cluster = Cluster::new();
-    cluster.put("/etc/pve/storage.cfg", "lvm: a_mfs\n\tvgname san\n\tshared 1\n");
+    cluster.put(
+        "/etc/pve/storage.cfg",
+        "lvm: a_mfs\n\tvgname san\n\tshared 1\n",
+    );
     let fake = cluster.programs("a", 1);
     assert_eq!(cluster.run(&fake, "a"), "");
     let disk = "a_mfs:0,import-from=local:import/cias-download-deb.qcow2,discard=on ";
@@ -232,7 +243,10 @@ fn a_storage_that_nothing_defines_is_a_warning_at_once() {
     for (keys, wanted) in [
         ("", "Pending: it waits for the storage a_mfs"),
         (declared, "Pending: it waits for the storage san"),
-        ("storage = 'amfs'", "Warning: the cluster has no storage amfs: correct template.storage"),
+        (
+            "storage = 'amfs'",
+            "Warning: the cluster has no storage amfs: correct template.storage",
+        ),
     ] {
         cluster.1 = site_with(keys);
         assert_eq!(cluster.run(&cluster.programs("a", 1), "a"), wanted);
@@ -288,7 +302,12 @@ fn a_guest_that_has_taken_the_vmid_of_an_import_keeps_its_disks() {
 fn each_obstacle_is_named_and_nothing_is_created() {
     let lone = corosync_conf(&["a"]);
     for (path, text, mib, reason) in [
-        ("/etc/pve/nodes/b/lxc/9000.conf", "hostname: theirs\n", 1, "another guest has"),
+        (
+            "/etc/pve/nodes/b/lxc/9000.conf",
+            "hostname: theirs\n",
+            1,
+            "another guest has",
+        ),
         (
             "/etc/pve/nodes/b/qemu-server/9000.conf.dead",
             "",
@@ -314,9 +333,7 @@ fn each_obstacle_is_named_and_nothing_is_created() {
             1,
             "it waits for a second node",
         ),
-        (
-"/var/lib/cias/recovering", "", 1, "`cias recover`",
-        ),
+        ("/var/lib/cias/recovering", "", 1, "`cias recover`"),
         (
             "/other",
             "",

@@ -204,7 +204,10 @@ fn the_sites_own_template_is_no_sign_of_work_until_it_is_changed() {
     cluster::join(tree.path(), "a", 1, &[("a", 1)]);
     let root = tree.root();
     let put = |path: &str, text: &str| cluster::put(&root.path(&format!("/etc/pve/{path}")), text);
-    put(".vmlist", r#"{"ids": {"9000": {"node": "a", "type": "qemu"}}}"#);
+    put(
+        ".vmlist",
+        r#"{"ids": {"9000": {"node": "a", "type": "qemu"}}}"#,
+    );
     put(
         "priv/cias/templates.json",
         r#"{"deb": {"vmid": 9000, "config": "template: 1\n", "chunks": []}}"#,
