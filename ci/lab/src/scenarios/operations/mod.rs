@@ -139,7 +139,7 @@ pub(crate) const ALL: &[Scenario] = &[
     },
     Scenario {
         name: "templates",
-        description: "a cloud image becomes one template although the Master dies in the import; bad entries and old security updates are findings",
+        description: "a cloud image becomes one template once the Master that died in the import is back; bad entries and old security updates are findings",
         image: ImageVariant::Pve9,
         run: |lab| run_on_cluster(lab, "templates", 3, templates::run),
     },
