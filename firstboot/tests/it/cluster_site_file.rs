@@ -20,6 +20,8 @@ const MASTER: &str = "pve-rack-a-0-1";
 const MISSED_MARKER: &str = "etc/pve/nodes/pve-rack-a-1-1/cias-missed-site-file";
 const NO_POWER_OFF: &str = "[power]\nminutes = 0\n";
 const UPGRADE_MARKER: &str = "etc/cias/site.toml.from-0.5.0";
+const INTERFACES: &str = "etc/network/interfaces";
+const BRIDGE_FLAGS: &str = "sys/class/net/vmbr0/flags";
 const DISKS_WAIT: &str = "the data disks are left alone";
 
 const SSH_TO_MASTER: &str = r#"for question; do :; done
@@ -178,53 +180,101 @@ fn a_member_takes_the_file_only_if_it_has_missed_site_apply() {
     assert!(!node.path(MISSED_MARKER).exists());
 }
 
-#[test]
-fn a_new_name_server_counts_at_once_and_new_interfaces_at_the_next_boot() {
-    const INTERFACES: &str = "etc/network/interfaces";
-    const BRIDGE_FLAGS: &str = "sys/class/net/vmbr0/flags";
-    let node = member(
-        "",
-        "[network]\ndns = ['10.0.0.53']\nmtu = 9000\nports.only = ['eth1']\n",
-    );
-    let edited = node.read(INTERFACES) + "\nauto vmbr7\niface vmbr7 inet manual\n";
-    node.put(INTERFACES, &edited);
+/// A member whose network is up, and that has taken a file with `cluster` in it.
+fn running_member(cluster: &str) -> Node {
+    let node = member("", cluster);
     node.put(BRIDGE_FLAGS, "0x1003");
     node.put(MISSED_MARKER, "");
+    run(&node);
+    node
+}
 
-    for _ in 0..2 {
-        run(&node);
-    }
+fn reboot_reason(node: &Node) -> String {
+    let reason = pending_network::reboot_reason(&node.root());
+    reason.unwrap().unwrap_or_default()
+}
+
+/// Returns the interfaces with which the node comes up.
+fn boot(node: &Node) -> String {
+    fs::remove_file(node.path(BRIDGE_FLAGS)).unwrap();
+    node.assert_exit(0, &["run", "--stage", "identity"]);
+    node.put(BRIDGE_FLAGS, "0x1003");
+    node.read(INTERFACES)
+}
+
+fn take_back(node: &Node) {
+    let original = node.read("etc/cias/site.toml.before");
+    node.put("master/etc/cias/site.toml", original);
+    node.put(MISSED_MARKER, "");
+    run(node);
+}
+
+#[test]
+fn a_new_name_server_counts_at_once_and_new_interfaces_at_the_next_boot() {
+    let node =
+        running_member("[network]\ndns = ['10.0.0.53']\nmtu = 9000\nports.only = ['eth1']\n");
     assert_eq!(
         node.read("etc/resolv.conf"),
         "search example.com\nnameserver 10.0.0.53\n"
     );
-    assert_eq!(node.read(INTERFACES), edited);
-    let reason = pending_network::reboot_reason(&node.root())
-        .unwrap()
-        .unwrap();
+
+    // The web interface writes a header of its own.
+    let edited = format!("# network interface settings\n{}", node.read(INTERFACES))
+        + "\nauto vmbr7\niface vmbr7 inet manual\n";
+    node.put(INTERFACES, &edited);
+    run(&node);
+    assert!(node.read(INTERFACES) == edited && !edited.contains("9000"));
+    let reason = reboot_reason(&node);
     assert!(reason.contains("network.mtu, network.ports"), "{reason}");
 
-    fs::remove_file(node.path(BRIDGE_FLAGS)).unwrap();
-    node.assert_exit(0, &["run", "--stage", "identity"]);
-    let booted = node.read(INTERFACES);
+    let booted = boot(&node);
     for part in ["slaves eth1\n", "bond0 mtu 9000", "iface vmbr7"] {
         assert!(booted.contains(part), "no {part} in {booted}");
     }
-    assert!(!booted.contains("eth0") && !pending_network::is_pending(&node.root()));
+    assert_eq!(reboot_reason(&node), "");
     assert_eq!(node.read("etc/network/interfaces.last"), edited);
 }
 
 #[test]
+fn a_bridge_that_the_administrator_has_made_meanwhile_survives_the_boot() {
+    let node = running_member("[[networks]]\nname = 'a'\nvlan = 5\ncarries = ['guests']\n");
+    let edited =
+        node.read(INTERFACES) + "auto vmbr5\niface vmbr5 inet manual\n\tbridge_ports none\n";
+    node.put(INTERFACES, &edited);
+    assert_eq!(boot(&node), edited);
+    assert!(reboot_reason(&node).contains("networks.a"));
+    assert!(
+        node.read("var/log/cias/firstboot.log")
+            .contains("a vmbr5 of your own")
+    );
+}
+
+#[test]
 fn a_change_that_is_taken_back_before_the_reboot_needs_none() {
-    let node = member("", "[network]\nmtu = 9000\n");
-    let original = node.read("etc/cias/site.toml");
-    node.put("sys/class/net/vmbr0/flags", "0x1003");
-    for is_pending in [true, false] {
-        node.put(MISSED_MARKER, "");
-        run(&node);
-        assert_eq!(pending_network::is_pending(&node.root()), is_pending);
-        node.put("master/etc/cias/site.toml", &original);
-    }
+    let node = member("", "[network]\nports.only = ['eth0']\n");
+    let nic = |name: &str, state| {
+        let mac = node.read(&format!("sys/class/net/{name}/address"));
+        serde_json::json!({"name": name, "mac": mac.trim(), "state": state})
+    };
+    let probed = serde_json::json!({"nics": [nic("eth0", "other-network"), nic("eth1", "lan")]});
+    node.put("var/lib/cias/nics.json", probed.to_string());
+    node.put(BRIDGE_FLAGS, "0x1003");
+    node.put(MISSED_MARKER, "");
+    run(&node);
+    assert_ne!(reboot_reason(&node), "");
+
+    take_back(&node);
+    assert_eq!(reboot_reason(&node), "");
+    assert_eq!(node.read_json("var/lib/cias/nics.json"), probed);
+}
+
+#[test]
+fn a_change_is_also_taken_back_after_the_identity_was_written_again() {
+    let node = running_member("[network]\nmtu = 9000\n");
+    node.assert_exit(0, &["run", "--stage", "identity", "--again"]);
+    assert!(node.read(INTERFACES).contains("9000"));
+    take_back(&node);
+    assert!(!boot(&node).contains("9000"));
 }
 
 /// What the Master has published as the version of its program.

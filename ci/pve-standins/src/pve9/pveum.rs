@@ -1,6 +1,7 @@
 //! A stand-in for `pveum` of Proxmox VE 9: it adds users, roles, permissions and tokens.
 //!
-//! The files and the refusals were compared with the real program. Unlike it, this takes any
+//! The files and the refusals were compared with the real program, those of `user modify` only with
+//! its source. Unlike it, this takes any
 //! privilege and any role that begins with `PVE`, gives each permission a line of its own, and prints
 //! a new token without a frame.
 
@@ -138,14 +139,18 @@ fn add_user(config: &mut ConfigLines, options: &Options) -> Result<()> {
 }
 
 fn set_mail(config: &mut ConfigLines, options: &Options) -> Result<()> {
-    let user = options.text("userid");
+    let (user, address) = (options.text("userid"), options.text("email"));
+    if !address.is_empty() && address.split(['.', '@']).any(str::is_empty) {
+        let why = "invalid format - value does not look like a valid email address";
+        return Err(options.invalid("email", why));
+    }
     let start = format!("user:{user}:");
     let line = config.0.iter_mut().find(|line| line.starts_with(&start));
     let line = line.with_context(|| format!("update user failed: no such user ('{user}')"))?;
 
     let mut fields: Vec<&str> = line.split(':').collect();
     fields.resize(fields.len().max(10), "");
-    fields[6] = options.text("email");
+    fields[6] = address;
     *line = fields.join(":");
     Ok(())
 }

@@ -151,7 +151,7 @@ pub mod cias {
         super::node_file(node, "cias-missed-site-file")
     }
 
-    /// Exists while the network of `node` awaits a reboot to follow the site file.
+    /// The keys of the site file that `node` follows only after its next boot.
     pub fn pending_network(node: &str) -> String {
         super::node_file(node, "cias-pending-network")
     }

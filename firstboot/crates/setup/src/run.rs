@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use cias_cluster::bond::nic_record::NicRecord;
+use cias_cluster::site_file::pending_network::PENDING_NETWORK;
 use cias_host::interrupt::Interrupt;
 use cias_host::logging;
 use cias_host::outcome::ErrorClass;
@@ -21,7 +22,7 @@ use cias_state::{engine, pause};
 use cias_storage::disks::barriers;
 
 use crate::identity::hardware::{self, HardwareMatch, ServerIds};
-use crate::identity::{self, IdentityPlan};
+use crate::identity::{self, IdentityPlan, network_change};
 use crate::node::{self, BootStage};
 use crate::site_file::{self, SiteFileReplaced};
 use crate::{adopt, network, provision, rejoin};
@@ -219,14 +220,23 @@ fn run_identity_stage(
                 identity.fqdn,
                 identity.address
             );
-            // The node boots with its old network rather than with none.
-            if let Err(error) = identity::network_change::apply_at_boot(&system.root) {
-                log::warn!("the network does not follow the site file: {error:#}");
-            }
+            change_network_at_boot(system, site);
             return keep_identity(system, site, journal, ids);
         }
     }
     write_identity(system, site, journal)
+}
+
+/// After a failure the node boots with its old network rather than with none.
+fn change_network_at_boot(system: &System, site: &LazySite) {
+    if !network_change::is_due(&system.root) {
+        return;
+    }
+    wait_for_devices(system);
+    let site = site.get(&system.root);
+    if let Err(error) = site.and_then(|site| network_change::apply(system, site)) {
+        log::warn!("the network does not follow the site file: {error:#}");
+    }
 }
 
 /// Keeps a complete identity, and only follows changes of the hardware.
@@ -296,6 +306,7 @@ fn write_identity(system: &System, site: &LazySite, journal: &mut Journal) -> Re
         state.nic_summary = Some(plan.nic_summary.clone());
     })?;
     engine::run_stage(journal::IDENTITY_STAGE, &plan.steps(), system, journal)?;
+    PENDING_NETWORK.remove(&system.root)?;
     match plan.waiting_reason {
         Some(reason) => Err(ErrorClass::TryLater.error(reason)),
         None => Ok(()),

@@ -7,15 +7,16 @@ use std::net::Ipv4Addr;
 
 use anyhow::Result;
 use cias_cluster::site_file::logins::LoginChanges;
-use cias_cluster::site_file::pending_network::PendingNetwork;
+use cias_cluster::site_file::pending_network::{PENDING_NETWORK, PendingNetwork};
 use cias_host::files;
 use cias_host::outcome::ErrorClass;
 use cias_host::system::{Sysroot, System};
-use cias_platform::access;
 use cias_platform::init::{self, ServiceAction};
+use cias_platform::{access, clock};
 use cias_site::{Site, installed};
 
 use crate::identity::network_change;
+use crate::provision::ntp;
 
 const RESOLV_CONF: &str = "/etc/resolv.conf";
 
@@ -57,7 +58,16 @@ impl<'a> NodeChanges<'a> {
         (*zone != self.old.site.timezone).then_some(zone)
     }
 
-    pub fn require_known_timezone(&self, root: &Sysroot) -> Result<()> {
+    /// Refuses what this node could not carry out, or only with harm.
+    pub fn require_safe(&self, root: &Sysroot) -> Result<()> {
+        self.require_known_timezone(root)?;
+        match &self.network {
+            Some(pending) => network_change::require_safe(root, pending, self.new),
+            None => Ok(()),
+        }
+    }
+
+    fn require_known_timezone(&self, root: &Sysroot) -> Result<()> {
         match self.new_timezone() {
             Some(zone) if !root.path(&zone_file(zone)).is_file() => {
                 Err(ErrorClass::BadInput.error(format!(
@@ -86,10 +96,19 @@ impl<'a> NodeChanges<'a> {
     pub fn apply(&self, system: &System) -> Result<()> {
         let root = &system.root;
         self.logins.apply(root)?;
-        if let Some(command) =
-            access::replace_root_mail(root, &self.old.site.mail, &self.new.site.mail)?
+        let mail = access::replace_root_mail(root, &self.old.site.mail, &self.new.site.mail)?;
+        // Proxmox VE refuses some addresses that postfix takes.
+        if let Some(command) = mail
+            && let Err(error) = system.runner.run(&command)
         {
-            system.runner.run(&command)?;
+            log::warn!("root keeps the old mail address in Proxmox VE: {error:#}");
+        }
+        if self.old.network.ntp != self.new.network.ntp {
+            ntp::withdraw_servers(root, &self.old.network.ntp)?;
+            // `cias run` sets any new servers, and then restarts the daemon.
+            if self.new.network.ntp.is_empty() {
+                restart(system, clock::time_daemon(root).service)?;
+            }
         }
 
         if let Some(servers) = self.new_name_servers() {
@@ -109,7 +128,11 @@ impl<'a> NodeChanges<'a> {
             // It reads the zone only when it starts.
             restart(system, "cron")?;
         }
-        network_change::record(system, &self.old, self.new, self.network.as_ref())
+
+        match &self.network {
+            Some(pending) => PENDING_NETWORK.write(root, pending),
+            None => PENDING_NETWORK.remove(root),
+        }
     }
 }
 

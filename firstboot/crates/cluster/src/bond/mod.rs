@@ -57,7 +57,7 @@ pub fn write_bonding(root: &Sysroot, name: &str, value: &str) -> Result<()> {
 /// `None` if the bond has the `wanted` MTU, does not exist yet, or changes at the next boot.
 pub fn describe_mtu_mismatch(root: &Sysroot, wanted: u16) -> Option<String> {
     let found = attribute(root, BOND, "mtu")?;
-    if found == wanted.to_string() || pending_network::is_pending(root) {
+    if found == wanted.to_string() || pending_network::is_pending(root, "network.mtu") {
         return None;
     }
     Some(format!(

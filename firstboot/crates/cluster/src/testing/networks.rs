@@ -2,6 +2,8 @@
 
 use std::net::Ipv4Addr;
 
+use cias_host::files;
+use cias_host::system::Sysroot;
 use cias_host::testing::Tree;
 use cias_host::testing::cluster::{members, put};
 use cias_platform::cluster::testing::corosync_conf;
@@ -10,6 +12,7 @@ use cias_site::testing::example_with;
 use cias_site::{NodeIdentity, Site};
 
 use crate::peers::{ClusterPeer, PEERS_FILE};
+use crate::site_file::pending_network::{self, PENDING_NETWORK, PendingNetwork};
 
 pub const NODE_A: Ipv4Addr = Ipv4Addr::new(10, 254, 0, 1);
 
@@ -62,4 +65,18 @@ pub fn two_nodes(b_online: u8) -> Tree {
     });
     put(&root.path(PEERS_FILE), serde_json::to_vec(&peers).unwrap());
     tree
+}
+
+/// Has each of the nodes `a` and `b` await a reboot for one key.
+pub fn await_reboots(root: &Sysroot, [of_a, of_b]: [&str; 2]) {
+    files::create_dir(&root.path("/var/lib/cias"), 0o755).unwrap();
+    for (name, key) in [("b", of_b), ("a", of_a)] {
+        let pending = PendingNetwork {
+            keys: [key.to_owned()].into(),
+            before: String::new(),
+            after: String::new(),
+        };
+        PENDING_NETWORK.write(root, &pending).unwrap();
+        pending_network::publish(root, name).unwrap();
+    }
 }

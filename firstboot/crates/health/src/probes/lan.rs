@@ -5,9 +5,10 @@ use std::collections::BTreeSet;
 
 use anyhow::Result;
 use cias_cluster::bond;
-use cias_cluster::networks::{answering_nodes, own_addresses};
-use cias_cluster::site_file::pending_network;
+use cias_cluster::networks::{PING_HEADER_BYTES, own_addresses};
+use cias_cluster::site_file::pending_network::{self, is_pending, is_pending_on};
 use cias_host::interfaces;
+use cias_host::runner::Command;
 use cias_host::system::System;
 use cias_master::keepalived::hidden_vip;
 use cias_platform::network::migration::{self, DATACENTER_CFG};
@@ -22,13 +23,13 @@ fn network_problem(id: impl Into<String>, message: String) -> Problem {
     Problem::of_kind(FindingKind::Network, id, message)
 }
 
-/// Finds a change of the site file that awaits this node's reboot. Until then, the other checks of
-/// the site's networks have nothing to compare.
+/// Finds a change of the site file that awaits this node's reboot. Until then, the checks of the
+/// changed keys have nothing to compare.
 pub(super) fn check_pending_change(system: &System, _: &ProbedNode) -> Result<Option<Problem>> {
     Ok(pending_network::reboot_reason(&system.root)?.map(|reason| {
         let message = format!("{reason}, which takes a reboot: the remedy reboots the nodes one by one, or says how to");
         Problem::of_kind(FindingKind::SiteFile, "settings", message)
-            .with_command("cias site apply /etc/cias/site.toml")
+            .with_command("cias site apply /etc/cias/site.toml --reboot")
     }))
 }
 
@@ -36,14 +37,11 @@ pub(super) fn check_pending_change(system: &System, _: &ProbedNode) -> Result<Op
 /// VLAN-aware bridge.
 pub(super) fn check_guest_vlans(system: &System, node: &ProbedNode) -> Vec<Problem> {
     let mut findings = Vec::new();
-    if pending_network::is_pending(&system.root) {
-        return findings;
-    }
     for &vlan in &node.site.network.guest_vlans {
         let bridge = interfaces::guest_bridge(vlan);
         let uplink = interfaces::vlan_interface(vlan);
         let port = format!("/sys/class/net/{bridge}/brif/{uplink}");
-        if system.root.exists(&port) {
+        if system.root.exists(&port) || is_pending(&system.root, "network.guest_vlans") {
             continue;
         }
 
@@ -58,7 +56,8 @@ pub(super) fn check_guest_vlans(system: &System, node: &ProbedNode) -> Vec<Probl
     let filtering = system
         .root
         .read_trimmed(&format!("/sys/class/net/{bridge}/bridge/vlan_filtering"));
-    if node.site.network.vlan_aware && filtering.as_deref() != Some("1") {
+    let is_due = node.site.network.vlan_aware && !is_pending(&system.root, "network.vlan_aware");
+    if is_due && filtering.as_deref() != Some("1") {
         let message = format!(
             "it has no VLAN-aware bridge {bridge}, which network.vlan_aware asks for: run `cias run --stage identity --again` and reboot"
         );
@@ -75,23 +74,29 @@ pub(super) fn check_mtu(system: &System, node: &ProbedNode) -> Result<Option<Pro
     if let Some(mismatch) = bond::describe_mtu_mismatch(&system.root, wanted) {
         return Ok(Some(network_problem("mtu", mismatch)));
     }
-    if wanted == ETHERNET_MTU || pending_network::is_pending(&system.root) {
+    if wanted == ETHERNET_MTU || is_pending(&system.root, "network.mtu") {
         return Ok(None);
     }
 
-    let lan = node.site.network.lan;
-    let mut others = networks::comparable_nodes(system, node)?;
-    let addresses: Vec<_> = others.iter().map(|peer| peer.address).collect();
-    let pass_large = answering_nodes(system.runner, &node.site, lan, &addresses, wanted)?;
-    others.retain(|peer| !pass_large.contains(&peer.address));
-
-    // A node that answers no ping at all is another check's finding.
-    let addresses: Vec<_> = others.iter().map(|peer| peer.address).collect();
-    let pass_small = answering_nodes(system.runner, &node.site, lan, &addresses, ETHERNET_MTU)?;
-    others.retain(|peer| pass_small.contains(&peer.address));
+    let mut others = networks::others_in_service(system, node)?;
+    others.retain(|peer| !is_pending_on(&system.root, &peer.name, "network.mtu"));
     let Some(peer) = others.first() else {
         return Ok(None);
     };
+    // Two pings fit into the time of one check.
+    let seconds = (node.pace.response_timeout() / 2).as_secs().to_string();
+    let answers = |packet_bytes: u16| {
+        let ping = Command::new("ping")
+            .args(["-n", "-c", "1", "-w", &seconds])
+            .args(["-s", &(packet_bytes - PING_HEADER_BYTES).to_string()])
+            .arg(peer.address.to_string());
+        anyhow::Ok(system.runner.output(&ping)?.code == 0)
+    };
+
+    // A node that answers no ping at all is another check's finding.
+    if answers(wanted)? || !answers(ETHERNET_MTU)? {
+        return Ok(None);
+    }
     let message = format!(
         "{} answers its packets of {ETHERNET_MTU} bytes, but not those of {wanted}, which slows or hangs MooseFS and migrations: \
          enable jumbo frames on the switch, or take network.mtu back",
@@ -135,8 +140,7 @@ pub(super) fn check_migration_network(
 
 #[cfg(test)]
 mod tests {
-    use cias_cluster::site_file::pending_network::PENDING_NETWORK;
-    use cias_cluster::testing::networks::{identity, two_nodes};
+    use cias_cluster::testing::networks::{await_reboots, identity, two_nodes};
     use cias_host::testing::Tree;
     use cias_host::testing::cluster::put;
     use cias_platform::programs::{Fake, Pve9Fake};
@@ -157,36 +161,25 @@ mod tests {
 
     #[test]
     fn only_a_switch_that_drops_large_packets_and_passes_small_ones_is_a_finding() {
-        let large_ping = "ping -n -c 1 -w 2 -s 8972 10.254.0.2";
-        let own_change = PENDING_NETWORK.path();
-        let other_change = "/etc/pve/nodes/b/cias-pending-network";
+        let large_ping = "ping -n -c 1 -w 1 -s 8972 10.254.0.2";
+        let (mtu, other) = ("network.mtu", "network.gateway");
+        let (lost, small) = (Some("not those of 9000"), Some("found 1500 on bond0"));
+        // The fourth value has the keys that await a reboot on this node, and on the other.
         for (keys, bond_mtu, lost_pings, pending, wanted) in [
-            ("", 1500, large_ping, "/none", None),
-            ("mtu = 9000", 9000, "none", "/none", None),
-            ("mtu = 9000", 9000, "ping", "/none", None),
-            (
-                "mtu = 9000",
-                9000,
-                large_ping,
-                "/none",
-                Some("not those of 9000"),
-            ),
-            ("mtu = 9000", 9000, large_ping, other_change, None),
-            (
-                "mtu = 9000",
-                1500,
-                "none",
-                "/none",
-                Some("found 1500 on bond0"),
-            ),
-            ("mtu = 9000", 1500, large_ping, own_change, None),
+            ("", 1500, large_ping, [other; 2], None),
+            ("mtu = 9000", 9000, "none", [other; 2], None),
+            ("mtu = 9000", 9000, "ping", [other; 2], None),
+            ("mtu = 9000", 9000, large_ping, [other; 2], lost),
+            ("mtu = 9000", 9000, large_ping, [other, mtu], None),
+            ("mtu = 9000", 1500, "none", [other; 2], small),
+            ("mtu = 9000", 1500, large_ping, [mtu, other], None),
         ] {
             let tree = two_nodes(1);
             put(
                 &tree.root().path("/sys/class/net/bond0/mtu"),
                 bond_mtu.to_string(),
             );
-            put(&tree.root().path(pending), "");
+            await_reboots(&tree.root(), pending);
             let mut node = node_with(keys);
             node.node.identity = identity();
             let fake = Pve9Fake::default().fails(lost_pings, 1, "");

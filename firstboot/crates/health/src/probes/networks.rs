@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use anyhow::Result;
 use cias_cluster::networks::{MISSING_NETWORK_REMEDY, answering_nodes, links, own_addresses};
 use cias_cluster::peers::{self, ClusterPeer};
-use cias_cluster::site_file::pending_network;
+use cias_cluster::site_file::pending_network::{is_pending, is_pending_on, network_key};
 use cias_host::parallel::parallel_map;
 use cias_host::runner::Command;
 use cias_host::system::System;
@@ -30,12 +30,17 @@ pub(super) fn check(system: &System, node: &ProbedNode) -> Result<Outcome> {
         return Ok(None);
     }
     let me = &node.identity.name;
-    let others = comparable_nodes(system, node)?;
+    let others = others_in_service(system, node)?;
 
     let mut problems = Vec::new();
-    let is_in_force = !pending_network::is_pending(&system.root);
-    for network in node.site.networks.iter().filter(|_| is_in_force) {
-        if let Some(fault) = find_fault(system, node, network, &others)? {
+    for network in &node.site.networks {
+        let key = network_key(&network.name);
+        if is_pending(&system.root, &key) {
+            continue;
+        }
+        let mut comparable = others.clone();
+        comparable.retain(|peer| !is_pending_on(&system.root, &peer.name, &key));
+        if let Some(fault) = find_fault(system, node, network, &comparable)? {
             let name = &network.name;
             let message = format!("in the network {name}, {me} {fault}");
             problems.push(warning(format!("network:{name}"), message));
@@ -54,17 +59,11 @@ pub(super) fn check(system: &System, node: &ProbedNode) -> Result<Outcome> {
     Ok(Some(problems))
 }
 
-/// The other nodes that are in service, and have the networks of the site file.
-pub(super) fn comparable_nodes(system: &System, node: &ProbedNode) -> Result<Vec<ClusterPeer>> {
-    let root = &system.root;
-    let members = Members::read(root)?.unwrap_or_default();
-    let mut others = peers::all(root)?;
-    others.retain(|peer| {
-        let is_in_service = members.is_online(&peer.name) && !peer.in_maintenance;
-        peer.name != node.identity.name
-            && is_in_service
-            && !pending_network::is_pending_on(root, &peer.name)
-    });
+pub(super) fn others_in_service(system: &System, node: &ProbedNode) -> Result<Vec<ClusterPeer>> {
+    let me = &node.identity.name;
+    let members = Members::read(&system.root)?.unwrap_or_default();
+    let mut others = peers::all(&system.root)?;
+    others.retain(|peer| peer.name != *me && members.is_online(&peer.name) && !peer.in_maintenance);
     Ok(others)
 }
 
@@ -173,7 +172,7 @@ fn unreachable(
 
 #[cfg(test)]
 mod tests {
-    use cias_cluster::testing::networks::{commands, identity, site, two_nodes};
+    use cias_cluster::testing::networks::{await_reboots, commands, identity, site, two_nodes};
     use cias_platform::programs::Pve9Fake;
 
     use super::super::{example_node, summary};
@@ -192,6 +191,23 @@ mod tests {
                 summary(check(&fake.on(tree.root()), &example_node())),
                 wanted
             );
+        }
+    }
+
+    #[test]
+    fn only_the_network_that_awaits_a_reboot_goes_unchecked() {
+        let node = ProbedNode {
+            site: site("").into(),
+            identity: identity(),
+            ..example_node()
+        };
+        let (this, other) = (&*network_key(&node.site.networks[0].name), "networks.new");
+        for (pending, wanted) in [([other; 2], 1), ([this, other], 0), ([other, this], 0)] {
+            let tree = two_nodes(1);
+            await_reboots(&tree.root(), pending);
+            let fake = commands().fails("ping -n -c 1 -w 2 -s 1472 172.16.0.2", 1, "");
+            let problems = check(&fake.on(tree.root()), &node).unwrap().unwrap();
+            assert_eq!(problems.len(), wanted, "{pending:?}: {problems:?}");
         }
     }
 

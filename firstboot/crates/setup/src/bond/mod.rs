@@ -23,20 +23,29 @@ pub fn configured_nics(root: &Sysroot) -> Result<Vec<String>> {
     Ok(names.into_iter().map(ToOwned::to_owned).collect())
 }
 
+/// The text of all files that the file of interfaces includes.
+pub(crate) fn read_included_files(root: &Sysroot) -> Result<String> {
+    let mut texts = Vec::new();
+    if let Some(directory) = network::of(root).included_dir {
+        for name in root.try_list_dir(directory)? {
+            let path = format!("{directory}/{name}");
+            if !root.path(&path).is_dir() {
+                texts.push(read_file(root, &path)?);
+            }
+        }
+    }
+    Ok(texts.join("\n"))
+}
+
 /// Whether an administrator has given a NIC outside the bond a purpose.
 pub fn has_other_use(root: &Sysroot, nic: &str) -> Result<bool> {
-    let mut paths = vec![
-        INTERFACES_FILE.to_owned(),
-        PENDING_INTERFACES_FILE.to_owned(),
+    let texts = [
+        read_file(root, INTERFACES_FILE)?,
+        read_file(root, PENDING_INTERFACES_FILE)?,
+        read_included_files(root)?,
     ];
-    if let Some(directory) = network::of(root).included_dir {
-        let names = root.try_list_dir(directory)?;
-        paths.extend(names.iter().map(|name| format!("{directory}/{name}")));
-    }
-    for path in paths.iter().filter(|path| !root.path(path).is_dir()) {
-        if has_use_for(&read_file(root, path)?, nic) {
-            return Ok(true);
-        }
+    if texts.iter().any(|text| has_use_for(text, nic)) {
+        return Ok(true);
     }
 
     let is_on_nic = |name: &str| name.split(['.', ':']).next() == Some(nic);

@@ -3,40 +3,46 @@
 //! The file of interfaces changes no earlier, because the web interface would put it into force
 //! under running guests.
 
+use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
+
 use anyhow::Result;
+use cias_cluster::address_conflict;
 use cias_cluster::bond::attribute;
 use cias_cluster::bond::nic_record::NicRecord;
-use cias_cluster::site_file::pending_network::{PENDING_NETWORK, PendingNetwork};
+use cias_cluster::site_file::pending_network::{PENDING_NETWORK, PendingNetwork, network_key};
 use cias_host::files;
 use cias_host::interfaces::BRIDGE;
+use cias_host::outcome::refused;
 use cias_host::system::{Sysroot, System};
 use cias_machine::facts::ServerFacts;
-use cias_platform::network;
+use cias_platform::guests::GuestKind;
+use cias_platform::guests::config::{self, GuestConfig};
+use cias_platform::{network, pmxcfs};
 use cias_site::schema::Effect;
 use cias_site::{Site, changes};
-use cias_state::journal;
+use cias_state::{journal, owned_file};
 
 use super::interfaces::{INTERFACES_FILE, PENDING_INTERFACES_FILE};
 use super::plan::render_interfaces;
-use super::steps::replace_with_backup;
-use super::{nic_names, stanzas};
-use crate::node;
+use super::stanzas;
+use crate::{bond, node};
 
 /// What is left for the next boot once `new` has replaced the site `old`.
 pub(crate) fn plan(system: &System, old: &Site, new: &Site) -> Result<Option<PendingNetwork>> {
+    let identity = journal::read_identity(&system.root)?;
+    let render = |site| {
+        let probed = node::with_probing_results(&system.root, site, &mut gather(system, site))?;
+        render_interfaces(network::of(&system.root), site, &probed, Some(&identity))
+    };
     let earlier = PENDING_NETWORK.read(&system.root)?;
-    let (before, after) = (render(system, old)?, render(system, new)?);
-    if before == after && earlier.as_ref().is_none_or(|it| it.after == after) {
+    let (before, after) = (render(old)?, render(new)?);
+    if before == after {
         return Ok(earlier);
     }
 
-    let (mut keys, before) = earlier.map_or((Vec::new(), before), |it| (it.keys, it.before));
-    for change in changes::between(old, new)? {
-        let is_of_network = change.effect == Effect::AfterReboot || change.name == "nodes.machine";
-        if is_of_network && !keys.contains(&change.name) {
-            keys.push(change.name);
-        }
-    }
+    let (mut keys, before) = earlier.map_or((BTreeSet::new(), before), |it| (it.keys, it.before));
+    keys.extend(changed_keys(old, new, identity.address)?);
     Ok((before != after).then_some(PendingNetwork {
         keys,
         before,
@@ -48,56 +54,96 @@ fn gather(system: &System, site: &Site) -> ServerFacts {
     ServerFacts::gather_with_rules(&system.root, system.runner, &site.network.ports)
 }
 
-fn render(system: &System, site: &Site) -> Result<String> {
-    let root = &system.root;
-    let probed = node::with_probing_results(root, site, &mut gather(system, site))?;
-    let identity = journal::read_identity(root)?;
-    render_interfaces(network::of(root), site, &probed, Some(&identity))
-}
-
-/// Records the result of [`plan`].
-pub(crate) fn record(
-    system: &System,
-    old: &Site,
-    new: &Site,
-    pending: Option<&PendingNetwork>,
-) -> Result<()> {
-    let root = &system.root;
-    let Some(pending) = pending else {
-        return PENDING_NETWORK.remove(root);
-    };
-
-    // The new interfaces may use further NICs, which udev names before this program runs.
-    let facts = gather(system, new);
-    NicRecord::refresh(root, new, &facts, false)?;
-    let old_names = nic_names::name_files(network::of(root), &gather(system, old).nics)?;
-    for file in nic_names::name_files(network::of(root), &facts.nics)? {
-        if !old_names.contains(&file) {
-            replace_with_backup(root, &file.0, file.1.as_bytes())?;
+/// The changed keys that shape the interfaces of the node with this `address`.
+fn changed_keys(old: &Site, new: &Site, address: Ipv4Addr) -> Result<Vec<String>> {
+    let mut keys = Vec::new();
+    for change in changes::between(old, new)? {
+        let is_of_network = change.effect == Effect::AfterReboot || change.name == "nodes.machine";
+        if is_of_network && change.name != "networks" {
+            keys.push(change.name);
         }
     }
-    PENDING_NETWORK.write(root, pending)
+    for network in old.networks.iter().chain(&new.networks) {
+        let state_in = |site: &Site| {
+            let own_address = network.subnet.map(|it| site.address_in(it, address));
+            (site.networks.contains(network), own_address)
+        };
+        if state_in(old) != state_in(new) {
+            keys.push(network_key(&network.name));
+        }
+    }
+    Ok(keys)
 }
 
-/// Carries out a recorded change, if the node is booting and has no network yet.
-pub(crate) fn apply_at_boot(root: &Sysroot) -> Result<()> {
-    if attribute(root, BRIDGE, "flags").is_some() {
-        return Ok(());
+/// Refuses a change that would cut this node off, or take what guests or the administrator use.
+pub(crate) fn require_safe(root: &Sysroot, pending: &PendingNetwork, new: &Site) -> Result<()> {
+    changed_files(root, pending)?;
+    for name in stanzas::removed(&pending.before, &pending.after) {
+        require_no_guest_on(root, name)?;
     }
+
+    // Nothing later would notice a wrong one, because the nodes reach each other without it.
+    let gateway = new.network.gateway;
+    let is_new = !pending.before.contains(&format!("gateway {gateway}\n"));
+    if is_new && address_conflict::find_holder(BRIDGE, gateway)?.is_none() {
+        return Err(refused(format!(
+            "network.gateway: no machine in the LAN answers for {gateway}: correct it, or connect that router first"
+        )));
+    }
+    Ok(())
+}
+
+fn require_no_guest_on(root: &Sysroot, bridge: &str) -> Result<()> {
+    for node in pmxcfs::node_names(root) {
+        for kind in GuestKind::ALL {
+            for id in config::guests_of_node(root, &node, kind)? {
+                let guest = GuestConfig::read(root, &kind.config_file(&node, id))?;
+                if guest.bridges.contains(bridge) {
+                    return Err(refused(format!(
+                        "guest {id} would lose the bridge {bridge}: connect it to another one first"
+                    )));
+                }
+            }
+        }
+    }
+    Ok(())
+}
+
+/// The path and the new text of each file that has to change.
+fn changed_files(root: &Sysroot, pending: &PendingNetwork) -> Result<Vec<(&'static str, String)>> {
+    let included = bond::read_included_files(root)?;
+    let mut changed = Vec::new();
+    // On Proxmox VE 3.2, the web interface's file replaces the other later in the boot.
+    for path in [INTERFACES_FILE, PENDING_INTERFACES_FILE] {
+        let Some(text) = files::read_editable(&root.path(path))? else {
+            continue;
+        };
+        let new = stanzas::carry_over(&text, &included, &pending.before, &pending.after)
+            .map_err(|why| refused(format!("{path}: {why}: change that file, or the site's")))?;
+        if new != text {
+            changed.push((path, new));
+        }
+    }
+    Ok(changed)
+}
+
+/// Whether a change is recorded, and the node is booting and has no network yet.
+pub(crate) fn is_due(root: &Sysroot) -> bool {
+    root.exists(PENDING_NETWORK.path()) && attribute(root, BRIDGE, "flags").is_none()
+}
+
+/// Carries out the recorded change. The manual tells a user without network to restore the `.last`.
+pub(crate) fn apply(system: &System, site: &Site) -> Result<()> {
+    let root = &system.root;
     let Some(pending) = PENDING_NETWORK.read(root)? else {
         return Ok(());
     };
 
-    // On Proxmox VE 3.2, the web interface's file may replace the other later in this boot.
-    for path in [INTERFACES_FILE, PENDING_INTERFACES_FILE] {
-        if let Some(text) = files::read_editable(&root.path(path))? {
-            let text = stanzas::carry_over(&text, &pending.before, &pending.after);
-            replace_with_backup(root, path, &files::encode_lossless(&text))?;
-        }
+    for (path, text) in changed_files(root, &pending)? {
+        owned_file::keep_copy(root, path, "last")?;
+        files::rewrite(&root.path(path), files::encode_lossless(&text))?;
+        log::info!("identity: {path} follows the new site file");
     }
-    log::info!(
-        "identity: {INTERFACES_FILE} has the new {}",
-        pending.keys.join(", ")
-    );
+    NicRecord::refresh(root, site, &gather(system, site), false)?;
     PENDING_NETWORK.remove(root)
 }

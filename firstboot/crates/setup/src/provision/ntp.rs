@@ -97,9 +97,24 @@ fn read_conf(root: &Sysroot, daemon: &TimeDaemon) -> Result<Option<String>> {
     files::read_editable(&root.path(daemon.conf))
 }
 
-/// Returns `conf` with `servers` as its only time servers in the network. Other lines stay, and a
-/// file that already has these servers does not change.
-fn with_servers(conf: &str, servers: &[String], daemon: &TimeDaemon) -> String {
+/// Takes the `servers` of a former site file out, and puts back those that they have replaced.
+pub(crate) fn withdraw_servers(root: &Sysroot, servers: &[String]) -> Result<()> {
+    let daemon = clock::time_daemon(root);
+    let Some(conf) = read_conf(root, &daemon)? else {
+        return Ok(());
+    };
+
+    let own_lines = own_lines(servers, &daemon);
+    let mut output = String::new();
+    for line in conf.split_inclusive('\n') {
+        if own_lines.iter().all(|own| own != line.trim_end()) {
+            output.push_str(line.trim_start_matches(REPLACED_LINE_PREFIX));
+        }
+    }
+    files::rewrite(&root.path(daemon.conf), files::encode_lossless(&output))
+}
+
+fn own_lines(servers: &[String], daemon: &TimeDaemon) -> Vec<String> {
     let own_line = |server: &String| {
         if daemon.allows_trailing_comments {
             format!("server {server} iburst {OWN_LINE_SUFFIX}")
@@ -107,8 +122,13 @@ fn with_servers(conf: &str, servers: &[String], daemon: &TimeDaemon) -> String {
             format!("server {server} iburst")
         }
     };
-    let own_lines: Vec<String> = servers.iter().map(own_line).collect();
+    servers.iter().map(own_line).collect()
+}
 
+/// Returns `conf` with `servers` as its only time servers in the network. Other lines stay, and a
+/// file that already has these servers does not change.
+fn with_servers(conf: &str, servers: &[String], daemon: &TimeDaemon) -> String {
+    let own_lines = own_lines(servers, daemon);
     let mut output = String::new();
     for line in conf.split_inclusive('\n') {
         let content = line.trim_end();
@@ -201,6 +221,12 @@ mod tests {
             "# replaced by network.ntp: pool 2.debian.pool.ntp.org iburst\nserver 192.0.2.1 iburst\n"
         );
         assert_eq!(fake.lines().last().unwrap(), "systemctl restart chrony");
+
+        withdraw_servers(&tree.root(), &["192.0.2.1".to_owned()]).unwrap();
+        assert_eq!(
+            tree.root().read_text("/etc/chrony/chrony.conf").unwrap(),
+            "pool 2.debian.pool.ntp.org iburst\n"
+        );
     }
 
     #[test]
