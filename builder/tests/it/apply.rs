@@ -7,6 +7,7 @@ use std::io::Write;
 use std::os::unix::fs::PermissionsExt;
 use std::process::{Command, Stdio};
 
+use cias_site::changes::ApplyInput;
 use serde_json::{Value, json};
 
 use crate::bench::HASH;
@@ -101,10 +102,12 @@ fn the_secrets_and_the_hooks_travel_on_standard_input_after_a_yes() {
     );
 
     let calls = workstation.read("calls");
-    let last = "-- pve2 /usr/sbin/cias-firstboot site apply - --yes --no-reboot --login-key SHA256:abc+/9 ";
+    let last = "-- pve2 /usr/sbin/cias-firstboot site apply - --yes --json ";
     assert!(calls.contains(last) && !calls.contains(HASH), "{calls}");
     assert_eq!(workstation.read("input-1"), "");
-    let sent = cias_site::from_text(&workstation.read("input-3")).unwrap();
+    let input: ApplyInput = serde_json::from_str(&workstation.read("input-3")).unwrap();
+    assert_eq!(input.login_key.unwrap(), "SHA256:abc+/9");
+    let sent = cias_site::from_text(&input.text).unwrap();
     assert_eq!(sent.site.root_password_hash, HASH);
     assert_eq!(
         sent.hooks[0].embedded.get("hook.sh").unwrap(),
@@ -164,5 +167,41 @@ fn after_a_lost_connection_only_the_clusters_state_counts() {
         let workstation = Workstation::new(&answers);
         workstation.assert_prints("apply site.toml --yes", "", code, part);
         assert_eq!(workstation.read("calls").matches("--yes").count(), 1);
+    }
+}
+
+#[test]
+fn what_is_left_to_the_user_outlasts_the_reboot_of_the_node() {
+    let rebooting = |goes_on, left: &[&str]| {
+        answer(
+            &json!({"changed": true, "reboots": true, "goes_on": goes_on, "awaiting_reboot": [], "steps": [], "left": left}),
+        )
+    };
+    let (same, shutdown) = (report(false), error(130, "interrupted"));
+    let (plan, run) = (rebooting(false, &[]), rebooting(true, &["add a key"]));
+    let workstation =
+        Workstation::new(&[&same, &plan, &run, &same, &shutdown, &same, &same, &same]);
+    workstation.assert_prints("apply site.toml --yes", "", 0, "left to you: add a key");
+    assert!(workstation.read("calls").contains("--yes --reboot"));
+
+    let workstation = Workstation::new(&[&same, &same]);
+    workstation.assert_prints("apply site.toml --yes --no-reboot", "", 0, "");
+    assert!(!workstation.read("calls").contains("--reboot"));
+}
+
+#[test]
+fn the_default_host_is_the_founder_whatever_entry_comes_first() {
+    let entries = "[[nodes.machine]]\nserial = 'SPARE'\naddress = '10.254.77.1'\n\
+                   [[nodes.machine]]\nserial = 'FIRST'\naddress = '10.254.77.2'\n";
+    for (pin, wanted) in [
+        ("", "root@10.254.0.1:"),
+        ("[role.founder]\nserial = 'FIRST'\n", "root@10.254.77.2:"),
+    ] {
+        let workstation = Workstation::new(&[LOST]);
+        workstation.put(
+            "site.toml",
+            &(workstation.read("site.toml") + entries + pin),
+        );
+        workstation.assert_prints("apply site.toml --yes", "", 6, wanted);
     }
 }

@@ -292,9 +292,8 @@ pub enum SiteCommand {
     /// Give all nodes this site file
     ///
     /// Shows what each node would do, then goes node by node, the Master last. A node that is
-    /// off takes the file when it returns. Nodes whose network changes then reboot one by one,
-    /// with their guests moved away. `cias-builder apply` runs this from your workstation.
-    /// Needs root.
+    /// off takes the file when it returns. A node's interfaces change at its next boot.
+    /// `cias-builder apply` runs this from your workstation. Needs root.
     #[command(after_long_help = after_help(&["cias site apply site.toml --dry-run"]))]
     Apply(ApplyArgs),
     /// Show `cias-builder apply` that this is a node which understands it
@@ -307,17 +306,14 @@ pub enum SiteCommand {
 
 #[derive(Debug, Args)]
 pub struct ApplyArgs {
-    /// The new file; `-` is standard input, with the secrets and the hooks' files in it
+    /// The new file
     file: PathBuf,
-    /// Put the reboots off until the next run, or until you reboot the nodes
+    /// Then reboot the nodes whose interfaces change, one by one, with their guests moved away
     #[arg(long)]
-    no_reboot: bool,
+    reboot: bool,
     /// Also remove root's last way in
     #[arg(long)]
     force: bool,
-    /// The fingerprint of the SSH key that `cias-builder apply` uses
-    #[arg(long, hide = true)]
-    login_key: Option<String>,
     #[command(flatten)]
     confirm: ConfirmArgs,
 }
@@ -326,20 +322,19 @@ impl SiteCommand {
     fn run(self, root: &Sysroot) -> Result<()> {
         let (output, result) = match self {
             Self::Hello(output) => (output, ApplyReport::default()),
-            Self::Wait(output) => (
-                output,
-                run_operation(root, "cias site wait", site_apply::wait)?,
-            ),
+            Self::Wait(output) => {
+                run_operation(root, "cias site wait", site_apply::wait_for_end)?;
+                (output, ApplyReport::default())
+            }
             Self::Apply(args) => {
                 let options = ApplyOptions {
-                    puts_off_reboots: args.no_reboot,
+                    may_reboot: args.reboot,
                     is_forced: args.force,
-                    login_key: args.login_key.as_deref(),
                 };
                 let confirmation = args.confirm.confirmation();
                 let result =
                     run_cluster_operation(root, "cias site apply", confirmation, |node| {
-                        site_apply::run(node, &args.file, &options, confirmation)
+                        site_apply::run(node, &args.file, options, confirmation)
                     })?;
                 (args.confirm.output, result)
             }

@@ -70,15 +70,20 @@ impl Connection<'_> {
             )));
         }
         match serde_json::from_str(&document) {
-            Ok(document) => self.read_report(document).map(Ok),
+            Ok(document) => self.read_report(document),
             Err(_) => Ok(Err(describe_failure(&log))),
         }
     }
 
-    fn read_report(&self, document: Value) -> Result<ApplyReport> {
+    fn read_report(&self, document: Value) -> Result<Answer> {
         let Some(error) = document.get("error") else {
-            return serde_json::from_value(document).context("reading the node's report");
+            let report = serde_json::from_value(document).context("reading the node's report")?;
+            return Ok(Ok(report));
         };
+        // The node's shutdown may end the command before it ends the connection.
+        if error["code"] == ErrorClass::Interrupted as i32 {
+            return Ok(Err("the node has stopped the command".to_owned()));
+        }
         if error["code"] == ErrorClass::Usage as i32 {
             return Err(ErrorClass::Refused.error(format!(
                 "{} has an older version of CIAS: upgrade the cluster, or copy the file there and \
@@ -112,15 +117,11 @@ fn show_progress(output: impl Read) -> io::Result<String> {
     Ok(document)
 }
 
-/// The fingerprint in the last `Server accepts key` of ssh's log. It goes into a command line.
+/// The fingerprint in the last `Server accepts key` of ssh's log.
 fn accepted_key(log: &str) -> Option<String> {
     let line = log.lines().rfind(|it| it.contains("Server accepts key"))?;
-    let word = line
-        .split(' ')
-        .rfind(|word| word.starts_with("SHA256:"))?
-        .trim();
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "+/:".contains(c);
-    word.chars().all(is_plain).then(|| word.to_owned())
+    let word = line.split(' ').rfind(|word| word.starts_with("SHA256:"))?;
+    Some(word.trim().to_owned())
 }
 
 /// The last thing that ssh would also have said without debugging.

@@ -3,6 +3,7 @@
 mod connection;
 
 use std::fmt::Write;
+use std::net::Ipv4Addr;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -10,10 +11,11 @@ use anyhow::Result;
 use cias_host::outcome::{ErrorClass, refused};
 use cias_host::wait::Wait;
 use cias_host::{prompt, text};
-use cias_site::changes::ApplyReport;
+use cias_site::Site;
+use cias_site::changes::{ApplyInput, ApplyReport};
 use clap::Args;
 
-use self::connection::Connection;
+use self::connection::{Answer, Connection};
 use crate::io::{output, runner};
 use crate::source::secrets::SecretsArgs;
 
@@ -63,15 +65,12 @@ pub(crate) fn run(args: &ApplyArgs) -> Result<()> {
     for warning in &loaded.warnings {
         log::warn!("{warning}");
     }
-    // The VIP would not do: it moves during the reboots, and then has another host key.
-    let founder = loaded
-        .site
-        .founder_identity(loaded.site.nodes.machine.first());
+    let founder = founder_address(&loaded.site).to_string();
     let mut session = Session {
         args,
         text: &loaded.text,
         node: Connection {
-            host: args.host.clone().unwrap_or(founder.address.to_string()),
+            host: args.host.clone().unwrap_or(founder),
             ssh_options: &args.ssh_option,
             login_key: None,
         },
@@ -80,7 +79,7 @@ pub(crate) fn run(args: &ApplyArgs) -> Result<()> {
     let plan = session.plan()?;
     if plan.changed && !args.dry_run {
         confirm(args, &plan)?;
-        return print(args, &session.apply(&plan)?);
+        return print(args, &session.apply(plan)?);
     }
 
     print(args, &plan)?;
@@ -89,6 +88,15 @@ pub(crate) fn run(args: &ApplyArgs) -> Result<()> {
         return Err(ErrorClass::Differs.error(format!("the cluster differs from {file}")));
     }
     Ok(())
+}
+
+/// The VIP would not do: it moves during the reboots, and then has another host key.
+fn founder_address(site: &Site) -> Ipv4Addr {
+    let mut entries = site.nodes.machine.iter();
+    match entries.find(|entry| site.is_founder_entry(entry)) {
+        Some(entry) => site.founder_identity(Some(entry)).address,
+        None => site.network.founder,
+    }
 }
 
 struct Session<'a> {
@@ -102,74 +110,71 @@ impl Session<'_> {
     /// Nothing is sent before a login has shown which key is in use, and that the host is a node.
     fn plan(&mut self) -> Result<ApplyReport> {
         log::info!("asking {}", self.node.host);
-        self.ask("hello", "")?;
-        self.ask(&self.arguments("--dry-run", self.args.no_reboot), self.text)
+        let hello = self.node.call("hello", "")?;
+        hello.map_err(|why| self.no_answer(&why, "--host names another node"))?;
+        self.compare(!self.args.no_reboot)
     }
 
-    fn ask(&mut self, arguments: &str, input: &str) -> Result<ApplyReport> {
-        self.node.call(arguments, input)?.map_err(|why| {
-            ErrorClass::TryLater.error(format!(
-                "no answer from root@{}: {why}; --host names another node",
-                self.node.host
-            ))
-        })
+    fn compare(&mut self, may_reboot: bool) -> Result<ApplyReport> {
+        let answer = self.send("--dry-run", may_reboot)?;
+        answer.map_err(|why| self.no_answer(&why, "repeat the command"))
     }
 
-    fn arguments(&self, confirmation: &str, puts_off_reboots: bool) -> String {
+    fn send(&mut self, confirmation: &str, may_reboot: bool) -> Result<Answer> {
         let mut words = vec!["apply", "-", confirmation];
-        if puts_off_reboots {
-            words.push("--no-reboot");
-        }
-        if self.args.force {
-            words.push("--force");
-        }
-        if let Some(key) = &self.node.login_key {
-            words.extend(["--login-key", key]);
-        }
-        words.join(" ")
+        words.extend(may_reboot.then_some("--reboot"));
+        words.extend(self.args.force.then_some("--force"));
+        let input = serde_json::to_string(&ApplyInput {
+            text: self.text.to_owned(),
+            login_key: self.node.login_key.clone(),
+        })?;
+        self.node.call(&words.join(" "), &input)
     }
 
-    fn apply(&mut self, plan: &ApplyReport) -> Result<ApplyReport> {
-        // No node may reboot unless the plan has said so.
-        let arguments = self.arguments("--yes", !plan.reboots);
-        match self.node.call(&arguments, self.text)? {
+    /// No node may reboot unless the `plan` has said so.
+    fn apply(&mut self, plan: ApplyReport) -> Result<ApplyReport> {
+        let mut report = match self.send("--yes", plan.reboots)? {
             Ok(report) if !report.goes_on => return Ok(report),
-            Ok(_) => log::info!("waiting for the reboot of {}", self.node.host),
-            Err(why) => log::warn!("the connection is lost, and the cluster goes on: {why}"),
-        }
+            Ok(report) => {
+                log::info!("waiting for the reboot of {}", self.node.host);
+                report
+            }
+            Err(why) => {
+                log::warn!("the connection is lost, and the cluster goes on: {why}");
+                plan
+            }
+        };
         self.wait_for_end()?;
 
         // The file may never have arrived, or a node may have failed while nobody was listening.
-        let left = self.ask(&self.arguments("--dry-run", !plan.reboots), self.text)?;
-        if left.changed {
+        let mut rest = self.compare(report.reboots)?;
+        if rest.changed {
             return Err(ErrorClass::TryLater.error(
                 "the change is not complete: the same command goes on, or shows what is in its way",
             ));
         }
+        rest.left.retain(|line| !report.left.contains(line));
+        report.left.extend(rest.left);
         Ok(ApplyReport {
             steps: vec!["the cluster has the site file".to_owned()],
-            awaiting_reboot: left.awaiting_reboot,
-            ..plan.clone()
+            awaiting_reboot: rest.awaiting_reboot,
+            goes_on: false,
+            ..report
         })
     }
 
     fn wait_for_end(&mut self) -> Result<()> {
-        let mut reason = String::new();
         for _ in 0..MAX_RECONNECTIONS {
-            if let Some(why) = self.reconnect()? {
-                return Err(self.abandoned(&why));
-            }
-            match self.node.call("wait", "")? {
-                Ok(_) => return Ok(()),
-                Err(why) => reason = why,
+            self.reconnect()?;
+            if self.node.call("wait", "")?.is_ok() {
+                break;
             }
             std::thread::sleep(RECONNECT_INTERVAL);
         }
-        Err(self.abandoned(&reason))
+        Ok(())
     }
 
-    /// Waits until the node answers. Returns why it has not.
-    fn reconnect(&mut self) -> Result<Option<String>> {
+    fn reconnect(&mut self) -> Result<()> {
         let runner = runner::uninterruptible();
         let wait = Wait::new(&runner, RECONNECT_TIMEOUT).every(RECONNECT_INTERVAL);
         let mut failure = None;
@@ -180,14 +185,14 @@ impl Session<'_> {
                 .as_ref()
                 .is_none_or(|it| it.contains("Permission denied")))
         })?;
-        Ok(failure)
+
+        let advice = "`cias status` on a node shows how far the cluster is";
+        failure.map_or(Ok(()), |why| Err(self.no_answer(&why, advice)))
     }
 
-    fn abandoned(&self, why: &str) -> anyhow::Error {
-        ErrorClass::TryLater.error(format!(
-            "no answer from root@{}: {why}; the cluster goes on by itself, and `cias status` on a node shows how far it is",
-            self.node.host
-        ))
+    fn no_answer(&self, why: &str, advice: &str) -> anyhow::Error {
+        let host = &self.node.host;
+        ErrorClass::TryLater.error(format!("no answer from root@{host}: {why}; {advice}"))
     }
 }
 

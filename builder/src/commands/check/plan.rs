@@ -96,10 +96,7 @@ impl SitePlan {
     pub(crate) fn new(site: &Site) -> Self {
         let mac = &site.role.founder_mac;
         let serial = &site.role.founder_serial;
-        let is_founder = |machine: &&MachineEntry| {
-            (mac.is_some() && machine.mac == *mac)
-                || (serial.is_some() && machine.serial == *serial)
-        };
+        let is_founder = |machine: &&MachineEntry| site.is_founder_entry(machine);
 
         let rows = site.nodes.rows;
         let positions = site.nodes.positions;

@@ -1,11 +1,12 @@
-//! `cias site apply`: gives all nodes a new site file, and then reboots those whose network changes.
+//! `cias site apply`: gives all nodes a new site file, and may reboot those whose network changes.
 
 use std::io;
 use std::path::Path;
 
-use anyhow::{Context, Result};
-use cias_cluster::site_file::{self, logins::LoginChanges};
-use cias_site::changes::ApplyReport;
+use anyhow::{Result, ensure};
+use cias_cluster::site_file::logins::LoginChanges;
+use cias_host::outcome::ErrorClass;
+use cias_site::changes::{ApplyInput, ApplyReport};
 use cias_site::{former_defaults, installed};
 use cias_state::node::Node;
 use cias_state::unfinished;
@@ -14,42 +15,51 @@ use cias_state::update::UpdateRecord;
 use crate::common::local_node::{Confirmation, LocalNode, confirm};
 use crate::common::report::OperationReport;
 use crate::settings::apply::SiteChange;
-use crate::upgrades::update::reboots::{self, RollingReboot};
+use crate::upgrades::update::reboots::RollingReboot;
+pub use crate::upgrades::update::reboots::wait_for_end;
 
-pub struct ApplyOptions<'a> {
-    pub puts_off_reboots: bool,
+#[derive(Clone, Copy)]
+pub struct ApplyOptions {
+    pub may_reboot: bool,
     /// Keys may be removed even if that locks the administrator out.
     pub is_forced: bool,
-    /// The fingerprint of the SSH key with which the administrator has logged in.
-    pub login_key: Option<&'a str>,
 }
 
-/// Applies the site file at `path`, or for `-` the complete one on standard input.
+/// Applies the site file at `path`, or for `-` what `cias-builder apply` sends.
 pub fn run(
     local_node: &LocalNode,
     path: &Path,
-    options: &ApplyOptions,
+    options: ApplyOptions,
     confirmation: Confirmation,
 ) -> Result<ApplyReport> {
     let root = local_node.root;
+    let input = read_input(path)?;
     // ONLY-FOR-0.5.0: such a node may get the file: now, when it joins, or after `cias upgrade --back`.
-    let text = former_defaults::for_both_releases(&read_text(path)?)?;
+    let text = former_defaults::for_both_releases(&input.text)?;
     let change = SiteChange::plan(local_node, &text)?;
     if !options.is_forced {
-        let logins = LoginChanges::brought_by(root, &site_file::parse(root, &text)?)?;
-        logins.require_way_in(root, options.login_key)?;
+        let logins = LoginChanges::brought_by(root, &change.site)?;
+        logins.require_way_in(root, input.login_key.as_deref())?;
     }
 
     let mut result = ApplyReport::default();
     let mut postponed = OperationReport::default();
-    let reboot = match plan_reboots(local_node, &change.rebooting_nodes, options) {
-        Ok(reboot) => reboot,
-        Err(obstacle) => {
-            result.awaiting_reboot.clone_from(&change.rebooting_nodes);
-            postponed.follow_ups = vec![describe_postponed(&change.rebooting_nodes, &obstacle)];
-            None
+    let has_begun_reboots = UpdateRecord::read(root)?.is_some_and(|it| it.only_reboots);
+    let mut reboot = None;
+    if has_begun_reboots || !change.rebooting_nodes.is_empty() {
+        match plan_reboots(local_node, &change, options) {
+            Ok(planned) => reboot = Some(planned),
+            Err(obstacle) if has_begun_reboots && options.may_reboot => {
+                return Err(obstacle.context(
+                    "the reboots of an earlier run cannot go on, and only a run without reboots applies a file now",
+                ));
+            }
+            Err(obstacle) => {
+                result.awaiting_reboot.clone_from(&change.rebooting_nodes);
+                postponed.follow_ups = vec![describe_postponed(&change.rebooting_nodes, &obstacle)];
+            }
         }
-    };
+    }
     result.reboots = reboot.is_some();
     result.changed =
         change.has_work || result.reboots || unfinished::is_begun(root, local_node.command_line)?;
@@ -70,49 +80,50 @@ pub fn run(
             node: Node::new(root, installed::load(root)?, local_node.identity.clone()),
             ..*local_node
         };
-        done.append(reboot.execute(&with_new_site)?);
+        done.steps.extend(reboot.execute(&with_new_site)?);
         result.goes_on = UpdateRecord::read(root)?.is_some();
     }
     Ok(with_lines(result, done))
 }
 
-/// `cias site wait`: follows a run whose caller has lost its connection.
-pub fn wait(local_node: &LocalNode) -> Result<ApplyReport> {
-    reboots::wait_for_end(local_node)?;
-    Ok(ApplyReport::default())
-}
-
-fn read_text(path: &Path) -> Result<String> {
+fn read_input(path: &Path) -> Result<ApplyInput> {
     if path == Path::new("-") {
-        return io::read_to_string(io::stdin()).context("reading the site file");
+        // The parser's error might quote a secret.
+        return serde_json::from_reader(io::stdin().lock()).map_err(|_| {
+            ErrorClass::BadInput.error("the input is cut short, or not from `cias-builder apply`")
+        });
     }
     let loaded = cias_site::load_for_apply(path)?;
     for warning in &loaded.warnings {
         log::warn!("{warning}");
     }
-    Ok(loaded.text)
+    Ok(ApplyInput {
+        text: loaded.text,
+        login_key: None,
+    })
 }
 
 fn plan_reboots(
     local_node: &LocalNode,
-    nodes: &[String],
-    options: &ApplyOptions,
-) -> Result<Option<RollingReboot>> {
-    let reboot = RollingReboot::plan(local_node, nodes)?;
-    anyhow::ensure!(
-        reboot.is_none() || !options.puts_off_reboots,
-        "the reboots are put off"
-    );
-    Ok(reboot)
+    change: &SiteChange,
+    options: ApplyOptions,
+) -> Result<RollingReboot> {
+    ensure!(options.may_reboot, "this run was to reboot no node");
+    // ONLY-FOR-0.5.0: that release never gets the new network, so the cluster would not become healthy.
+    if let Some(name) = &change.older_node {
+        anyhow::bail!("{name} needs `cias upgrade` first");
+    }
+    RollingReboot::plan(local_node, &change.rebooting_nodes)
 }
 
 fn describe_postponed(nodes: &[String], obstacle: &anyhow::Error) -> String {
+    let remedy = "run `cias-builder apply` or `cias site apply --reboot` later";
     if nodes.is_empty() {
-        return format!("an earlier run's reboots cannot be finished now: {obstacle:#}");
+        return format!("the reboots of an earlier run are unfinished: {remedy}");
     }
     format!(
-        "the network of {} changes at the next boot: apply the file again later, or reboot one node \
-         at a time, between `cias maintenance on` and `cias maintenance off` ({obstacle:#})",
+        "the network of {} changes at the next boot ({obstacle:#}): {remedy}, or reboot one node \
+         at a time, between `cias maintenance on` and `cias maintenance off`",
         nodes.join(", ")
     )
 }

@@ -130,6 +130,12 @@ impl Site {
             || hardware.has_serial(self.role.founder_serial.as_ref())
     }
 
+    /// Whether `entry` names its server as `role.founder` does.
+    pub fn is_founder_entry(&self, entry: &MachineEntry) -> bool {
+        (entry.mac.is_some() && entry.mac == self.role.founder_mac)
+            || (entry.serial.is_some() && entry.serial == self.role.founder_serial)
+    }
+
     /// Every serial number that identifies a server, with the path of its key.
     pub(super) fn server_serials(&self) -> impl Iterator<Item = (String, &str)> {
         let entries = self.nodes.machine.iter().enumerate();

@@ -23,6 +23,15 @@ pub struct KeyChange {
     pub new: Option<String>,
 }
 
+/// What `cias-builder apply` sends to a node. Unlike TOML, JSON is invalid if its end is missing.
+#[derive(Serialize, Deserialize)]
+pub struct ApplyInput {
+    /// The site file with its secrets and its hooks' files.
+    pub text: String,
+    /// The fingerprint of the SSH key with which the administrator has logged in.
+    pub login_key: Option<String>,
+}
+
 /// What `cias site apply` has done, or would do. `cias-builder apply` of any release reads this.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct ApplyReport {

@@ -88,7 +88,7 @@ impl UpdateRecord {
         if self.replaces_mounts {
             "cias upgrade cias-moosefs_*.deb"
         } else if self.only_reboots {
-            "cias site apply /etc/cias/site.toml"
+            "cias site apply /etc/cias/site.toml --reboot"
         } else {
             "cias update"
         }

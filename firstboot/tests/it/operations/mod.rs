@@ -16,6 +16,7 @@ mod pve9;
 mod qdevice;
 mod removal;
 mod restores;
+mod site_apply;
 mod stop_guests;
 mod survival;
 mod update;

@@ -58,7 +58,7 @@ pub(crate) fn apply_text(
 /// A site file that all reachable nodes would accept. It has no `Debug`, because it holds secrets.
 pub(crate) struct SiteChange {
     text: String,
-    site: Site,
+    pub(crate) site: Site,
     members: Vec<ClusterPeer>,
     absent: Vec<ClusterPeer>,
     changed_keys: BTreeSet<String>,
@@ -66,6 +66,8 @@ pub(crate) struct SiteChange {
     pub(crate) has_work: bool,
     /// The nodes that await a reboot once they have the file.
     pub(crate) rebooting_nodes: Vec<String>,
+    /// ONLY-FOR-0.5.0: a node of that release.
+    pub(crate) older_node: Option<String>,
     /// The plan as it is shown.
     pub(crate) plan: OperationReport,
 }
@@ -86,6 +88,7 @@ impl SiteChange {
             changed_keys: BTreeSet::new(),
             has_work: false,
             rebooting_nodes: Vec::new(),
+            older_node: None,
             plan: OperationReport::default(),
         };
 
@@ -102,6 +105,11 @@ impl SiteChange {
             this.plan.follow_ups.push(
                 "the firewall closes at once, and mounts need a password once every node has mounted again: `cias doctor` names those that are left".to_owned(),
             );
+        }
+        if let Some(name) = this.older_node.as_ref().filter(|_| this.has_work) {
+            this.plan.follow_ups.push(format!(
+                "a node with an older version of CIAS, such as {name}, changes neither its interfaces, name servers, time zone nor removed keys"
+            ));
         }
         for ClusterPeer { name, .. } in &this.absent {
             this.plan.follow_ups.push(format!(
@@ -126,10 +134,8 @@ impl SiteChange {
 
         match difference.needs_reboot {
             Some(true) => self.rebooting_nodes.push(name.to_owned()),
-            None if !keys.is_empty() => self.plan.follow_ups.push(format!(
-                "{name} has an older version of CIAS, which changes neither its interfaces, name servers, time zone nor removed keys"
-            )),
-            _ => {}
+            Some(false) => {}
+            None => self.older_node = Some(name.to_owned()),
         }
         self.changed_keys.extend(keys);
     }
@@ -293,7 +299,7 @@ pub(crate) fn compare_site_file(local_node: &LocalNode, text: &str) -> Result<Si
     let state = journal::read(root)?.unwrap_or_default();
     let steps = provision::steps(root, &new, &state, MasterRole::of(root, state.role));
     let changes = NodeChanges::brought_by(local_node.system, &new)?;
-    changes.require_known_timezone(root)?;
+    changes.require_safe(root)?;
     let mut todo = changes.describe();
     for step in steps {
         todo.extend(step.check(local_node.system)?.todo);

@@ -24,21 +24,17 @@ pub(crate) struct RollingReboot {
 }
 
 impl RollingReboot {
-    /// Plans the turns of the `nodes`, and the end of an interrupted turn. `None` if there is neither.
-    /// An error says why `cias update` would refuse.
-    pub(crate) fn plan(local_node: &LocalNode, nodes: &[String]) -> Result<Option<Self>> {
+    /// Plans the turns of the `nodes`, and the end of an interrupted turn. An error says why
+    /// `cias update` would refuse.
+    pub(crate) fn plan(local_node: &LocalNode, nodes: &[String]) -> Result<Self> {
         let root = local_node.root;
         let earlier = UpdateRecord::read(root)?;
-        let is_resumed = earlier.as_ref().is_some_and(|it| it.only_reboots);
-        if nodes.is_empty() && !is_resumed {
-            return Ok(None);
-        }
         ensure!(
             capabilities::of(root).gets_updates,
             "CIAS reboots no node of {}",
             Platform::of(root).name()
         );
-        if let Some(other) = earlier.as_ref().filter(|_| !is_resumed) {
+        if let Some(other) = earlier.as_ref().filter(|it| !it.only_reboots) {
             bail!("`{}` is unfinished", other.command());
         }
 
@@ -52,20 +48,22 @@ impl RollingReboot {
         // This very command repairs that.
         problems.retain(|it| !it.id.starts_with("unfinished:site"));
         record.known_problems = problems.iter().map(|it| it.id.clone()).collect();
-        if !is_resumed {
+        if earlier.is_none() {
             participant::require_safe(&problems, &record, true)?;
         }
-        Ok(Some(Self { record, plan }))
+        Ok(Self { record, plan })
     }
 
-    /// All nodes must have the new site file.
-    pub(crate) fn execute(self, local_node: &LocalNode) -> Result<OperationReport> {
-        super::roll_out(local_node, self.record, FOR_UPDATE)
+    /// All nodes must have the new site file. Returns what was done, and what this node does next.
+    pub(crate) fn execute(self, local_node: &LocalNode) -> Result<Vec<String>> {
+        let report = super::roll_out(local_node, self.record, FOR_UPDATE)?;
+        Ok([report.steps, report.follow_ups].concat())
     }
 }
 
-/// Waits until no operation runs on this node, or goes on after its reboot. Fails if turns are left.
-pub(crate) fn wait_for_end(local_node: &LocalNode) -> Result<()> {
+/// `cias site wait`: waits until no operation runs on this node, or goes on after its reboot. Fails
+/// if turns are left.
+pub fn wait_for_end(local_node: &LocalNode) -> Result<()> {
     let read_record = || {
         local_node.refresh_peers()?;
         UpdateRecord::read(local_node.root)
