@@ -84,13 +84,20 @@ fn check_refusals(workstation: &mut Workstation) -> Result<()> {
     // Nothing listens on this port of the node.
     workstation.expect("--yes -o Port=2", 6, "Connection refused")?;
 
-    for (zone, message) in [
-        ("Berlin", "site.timezone"),
-        ("Europe/Atlantis", "this node has no"),
+    for (section, key, wrong, code, message) in [
+        ("site", "timezone", "Berlin", 3, "site.timezone"),
+        ("site", "timezone", "Europe/Atlantis", 3, "this node has no"),
+        (
+            "network",
+            "gateway",
+            "10.0.0.245",
+            5,
+            "no machine in the LAN answers",
+        ),
     ] {
         let site = workstation.site.clone();
-        workstation.site["site"]["timezone"] = value(zone);
-        workstation.expect("--yes", 3, message)?;
+        workstation.site[section][key] = value(wrong);
+        workstation.expect("--yes", code, message)?;
         workstation.site = site;
     }
     Ok(())

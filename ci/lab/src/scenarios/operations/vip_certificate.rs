@@ -15,7 +15,7 @@ const SERVE_TLS: &str = r"test -x /usr/bin/pveproxy || {
     systemctl daemon-reload && systemctl restart pveproxy; }";
 
 /// A stand-in whose shop accepts each key. Like the real one, it is Perl and ends with `exit`.
-const PVESUBSCRIPTION: &str = r#"#!/usr/bin/perl
+pub(super) const PVESUBSCRIPTION: &str = r#"#!/usr/bin/perl
 if ($ARGV[0] eq 'set') { open(my $file, '>', '/etc/subscription') or die; print $file "$ARGV[1]\n" }
 else { print 'status: ', -e '/etc/subscription' ? 'active' : 'notfound', "\n" }
 exit 0;
