@@ -50,9 +50,9 @@ pub fn run(
         match plan_reboots(local_node, &change, options) {
             Ok(planned) => reboot = Some(planned),
             Err(obstacle) if has_begun_reboots && options.may_reboot => {
-                return Err(obstacle.context(
-                    "the reboots of an earlier run cannot go on, and only a run without reboots applies a file now",
-                ));
+                return Err(ErrorClass::TryLater.error(format!(
+                    "the reboots of an earlier run cannot go on, so only a run without reboots applies a file: {obstacle:#}"
+                )));
             }
             Err(obstacle) => {
                 result.awaiting_reboot.clone_from(&change.rebooting_nodes);

@@ -31,7 +31,7 @@ use crate::{bond, node};
 /// What is left for the next boot once `new` has replaced the site `old`.
 pub(crate) fn plan(system: &System, old: &Site, new: &Site) -> Result<Option<PendingNetwork>> {
     let identity = journal::read_identity(&system.root)?;
-    let render = |site| {
+    let render = |site: &Site| {
         let probed = node::with_probing_results(&system.root, site, &mut gather(system, site))?;
         render_interfaces(network::of(&system.root), site, &probed, Some(&identity))
     };

@@ -280,7 +280,7 @@ mod tests {
                 "need vmbr1",
             ),
         ] {
-            for (text, included) in [(before.clone() + &own, ""), (before.clone(), &own)] {
+            for (text, included) in [(before.clone() + &own, ""), (before.clone(), own.as_str())] {
                 let error = carry_over(&text, included, before, after).unwrap_err();
                 assert!(error.contains(wanted), "{own}: {error}");
             }
