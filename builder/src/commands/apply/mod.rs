@@ -41,7 +41,6 @@ pub struct ApplyArgs {
     host: Option<String>,
     /// An option for ssh, such as IdentityFile=deploy.key; may be repeated
     #[arg(long, short = 'o', value_name = "OPTION")]
-    #[expect(clippy::doc_markdown, reason = "this comment is the option's help")]
     ssh_option: Vec<String>,
     /// Only print the plan
     #[arg(long, conflicts_with = "yes")]
