@@ -67,7 +67,8 @@ const CHANGED_AGAIN: &[Row] = &[
     ("network.ntp = []", "grep ^pool /etc/chrony/chrony.conf && ! grep -F 10.0.0.123 /etc/chrony/chrony.conf"),
     ("proxmox = { vip_certificate = true, vip_name = 'walk.example.com' }",
      "openssl verify -CAfile /etc/pve/pve-root-ca.pem -verify_hostname walk.example.com /etc/pve/local/pve-ssl.pem"),
-    ("[[nodes.machine]]\nserial = 'LAB-0'\npriority = 70", "grep -E 'priority (70|220)$' /etc/keepalived/keepalived.conf"),
+    ("disks.first_setup_only = true\n[[nodes.machine]]\nserial = 'LAB-0'\npriority = 70\ndisks.match = ['*']",
+     "grep -E 'priority (70|220)$' /etc/keepalived/keepalived.conf"),
 ];
 
 #[rustfmt::skip]
@@ -120,8 +121,7 @@ const STORED: &str = "
     rack = 'rack-b'
     address = '10.254.77.12'
     ports.only = ['igb']
-    install.filesystem = 'zfs'
-    disks.match = ['type=ssd']
+    install.filesystem = 'ext4'
 ";
 
 const HOOK_SCRIPT: &str = "#!/bin/sh\ncat word >/root/walked\n";
