@@ -120,7 +120,7 @@ fn nothing_is_applied_without_a_difference_a_yes_and_a_node() {
     let (same, changed) = (report(false), report(true));
     for (answers, option, code, part) in [
         (&[&*same, &same][..], "--yes", 0, "working"),
-        (&[&same, &same], "--dry-run", 0, "pve1"),
+        (&[&same, &same], "--dry-run", 0, "has the site file"),
         (&[&same, &changed], "--dry-run", 7, "differs from site.toml"),
         (&[&same, &changed], "--json", 5, "not confirmed"),
         (

@@ -26,6 +26,8 @@ const RECONNECT_INTERVAL: Duration = Duration::from_secs(5);
 
 const MAX_RECONNECTIONS: usize = 50;
 
+const IS_APPLIED: &str = "the cluster has the site file";
+
 /// Arguments of `apply`.
 #[derive(Debug, Args)]
 #[expect(clippy::struct_excessive_bools, reason = "independent options")]
@@ -75,8 +77,10 @@ pub(crate) fn run(args: &ApplyArgs) -> Result<()> {
         },
     };
 
-    let plan = session.plan()?;
-    if plan.changed && !args.dry_run {
+    let mut plan = session.plan()?;
+    if !plan.changed {
+        plan.steps = vec![IS_APPLIED.to_owned()];
+    } else if !args.dry_run {
         confirm(args, &plan)?;
         return print(args, &session.apply(plan)?);
     }
@@ -155,7 +159,7 @@ impl Session<'_> {
         rest.left.retain(|line| !report.left.contains(line));
         report.left.extend(rest.left);
         Ok(ApplyReport {
-            steps: vec!["the cluster has the site file".to_owned()],
+            steps: vec![IS_APPLIED.to_owned()],
             awaiting_reboot: rest.awaiting_reboot,
             goes_on: false,
             ..report

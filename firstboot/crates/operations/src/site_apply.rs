@@ -61,8 +61,10 @@ pub fn run(
         }
     }
     result.reboots = reboot.is_some();
-    result.changed =
-        change.has_work || result.reboots || unfinished::is_begun(root, local_node.command_line)?;
+    // The nodes' steps do not count, because they also refresh lists whenever a guest has moved.
+    result.changed = !change.changed_keys.is_empty()
+        || result.reboots
+        || unfinished::is_begun(root, local_node.command_line)?;
 
     let mut plan = change.plan.clone();
     plan.append(reboot.as_ref().map_or_default(|it| it.plan.clone()));

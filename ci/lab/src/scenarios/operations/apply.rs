@@ -63,14 +63,14 @@ pub(super) fn run(rack: &mut Rack) -> Result<()> {
     apply_through_faults(&workstation)?;
     rack.servers[1].run("ip link show vmbr7")?;
     state_files::check(rack)?;
-    let repeated = workstation.expect("--yes", 0, "no key changes")?;
+    let repeated = workstation.expect("--yes", 0, "has the site file")?;
     ensure!(repeated["changed"] == false, "found {repeated:#}");
 
     workstation.key = new_key;
     workstation.site["site"]["ssh_keys"] = only_new_key;
     workstation.expect("--yes", 0, "no longer let")?;
     rack.wait_on_each(&format!("! grep -F '{old_key}' /root/.ssh/authorized_keys"))?;
-    workstation.expect("--dry-run", 0, "no key changes")?;
+    workstation.expect("--dry-run", 0, "has the site file")?;
     Ok(())
 }
 

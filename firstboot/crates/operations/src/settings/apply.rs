@@ -61,9 +61,7 @@ pub(crate) struct SiteChange {
     pub(crate) site: Site,
     members: Vec<ClusterPeer>,
     absent: Vec<ClusterPeer>,
-    changed_keys: BTreeSet<String>,
-    /// Whether any node has another value, or something to do.
-    pub(crate) has_work: bool,
+    pub(crate) changed_keys: BTreeSet<String>,
     /// The nodes that await a reboot once they have the file.
     pub(crate) rebooting_nodes: Vec<String>,
     /// ONLY-FOR-0.5.0: a node of that release.
@@ -86,7 +84,6 @@ impl SiteChange {
             members: members.clone(),
             absent,
             changed_keys: BTreeSet::new(),
-            has_work: false,
             rebooting_nodes: Vec::new(),
             older_node: None,
             plan: OperationReport::default(),
@@ -106,7 +103,9 @@ impl SiteChange {
                 "the firewall closes at once, and mounts need a password once every node has mounted again: `cias doctor` names those that are left".to_owned(),
             );
         }
-        if let Some(name) = this.older_node.as_ref().filter(|_| this.has_work) {
+        if let Some(name) = &this.older_node
+            && !this.changed_keys.is_empty()
+        {
             this.plan.follow_ups.push(format!(
                 "a node with an older version of CIAS, such as {name}, changes neither its interfaces, name servers, time zone nor removed keys"
             ));
@@ -121,7 +120,6 @@ impl SiteChange {
 
     fn add_node(&mut self, name: &str, difference: SiteDifference) {
         let keys = difference.changed_keys;
-        self.has_work |= !keys.is_empty() || !difference.todo.is_empty();
         if keys.is_empty() {
             self.plan.steps.push(format!("{name}: no key changes"));
         } else {
