@@ -37,6 +37,7 @@ pub(super) fn run(rack: &mut Rack) -> Result<()> {
         rack.wait_until_guest_protected(id)?;
     }
     rack.servers[1].run(ADD_OWN_BRIDGE)?;
+    set_mtus_at_boot(rack)?;
     rack.wait_until_healthy(3)?;
 
     let mut workstation = Workstation::new(rack)?;
@@ -71,6 +72,17 @@ pub(super) fn run(rack: &mut Rack) -> Result<()> {
     workstation.expect("--yes", 0, "no longer let")?;
     rack.wait_on_each(&format!("! grep -F '{old_key}' /root/.ssh/authorized_keys"))?;
     workstation.expect("--dry-run", 0, "has the site file")?;
+    Ok(())
+}
+
+pub(super) fn set_mtus_at_boot(rack: &Rack) -> Result<()> {
+    for server in &rack.servers {
+        server.write_file("/root/set-mtus", 0o755, include_str!("set-mtus.sh"))?;
+        server.run(
+            "cd /etc/systemd/system && mkdir -p networking.service.d && \
+             printf '[Service]\\nExecStartPost=-/root/set-mtus\\n' >networking.service.d/mtu.conf",
+        )?;
+    }
     Ok(())
 }
 

@@ -133,6 +133,7 @@ pub(super) fn run(rack: &mut Rack) -> Result<()> {
     node.write_file("/root/walk.sh", 0o644, HOOK_SCRIPT)?;
     node.write_file("/root/word", 0o644, "hello")?;
     node.write_file("/usr/bin/pvesubscription", 0o755, PVESUBSCRIPTION)?;
+    super::apply::set_mtus_at_boot(rack)?;
     rack.net.ip("address add 10.0.0.253/8 dev lan")?;
     let webhook = http::listen(rack.net)?;
     let listener = rack
@@ -183,8 +184,10 @@ pub(super) fn run(rack: &mut Rack) -> Result<()> {
 fn apply(rack: &Rack, site: &DocumentMut, option: &str) -> Result<Value> {
     let node = &rack.servers[0];
     node.write_file("/root/new.toml", 0o600, site.to_string())?;
-    let json = node.run(&format!("cias site apply /root/new.toml --json {option}"))?;
-    Ok(serde_json::from_str(&json)?)
+    node.run(&format!(
+        "cias site apply /root/new.toml --json {option} >/root/report"
+    ))?;
+    Ok(serde_json::from_str(&node.run("cat /root/report")?)?)
 }
 
 fn require_no_effects(rack: &Rack, rows: &[Row]) -> Result<()> {
