@@ -178,9 +178,11 @@ fn what_is_left_to_the_user_outlasts_the_reboot_of_the_node() {
         )
     };
     let (same, shutdown) = (report(false), error(130, "interrupted"));
+    let booting = "echo 'Permission denied (publickey).' >&2; exit 255";
     let (plan, run) = (rebooting(false, &[]), rebooting(true, &["add a key"]));
-    let workstation =
-        Workstation::new(&[&same, &plan, &run, &same, &shutdown, &same, &same, &same]);
+    let workstation = Workstation::new(&[
+        &same, &plan, &run, &same, &shutdown, booting, &same, &same, &same,
+    ]);
     workstation.assert_prints("apply site.toml --yes", "", 0, "left to you: add a key");
     assert!(workstation.read("calls").contains("--yes --reboot"));
 

@@ -26,6 +26,9 @@ const RECONNECT_INTERVAL: Duration = Duration::from_secs(5);
 
 const MAX_RECONNECTIONS: usize = 50;
 
+/// Root's keys are in `/etc/pve`, which a node lacks while it boots. After --force they may be gone.
+const MAX_DENIALS: u32 = 10;
+
 const IS_APPLIED: &str = "the cluster has the site file";
 
 /// Arguments of `apply`.
@@ -181,12 +184,18 @@ impl Session<'_> {
         let runner = runner::uninterruptible();
         let wait = Wait::new(&runner, RECONNECT_TIMEOUT).every(RECONNECT_INTERVAL);
         let mut failure = None;
+        let mut denials = 0;
         wait.until(|| {
             failure = self.node.call("hello", "")?.err();
-            // The key may be gone after --force, and sshd would block a client that keeps trying.
-            Ok(failure
+            if failure
                 .as_ref()
-                .is_none_or(|it| it.contains("Permission denied")))
+                .is_some_and(|it| it.contains("Permission denied"))
+            {
+                // sshd blocks a client that fails often.
+                denials += 1;
+                std::thread::sleep(RECONNECT_INTERVAL * denials);
+            }
+            Ok(failure.is_none() || denials == MAX_DENIALS)
         })?;
 
         let advice = "`cias status` on a node shows how far the cluster is";
