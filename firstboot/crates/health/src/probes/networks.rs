@@ -197,8 +197,10 @@ mod tests {
     #[test]
     fn only_the_network_that_awaits_a_reboot_goes_unchecked() {
         let node = ProbedNode {
-            site: site("").into(),
-            identity: identity(),
+            node: cias_state::node::Node {
+                identity: identity(),
+                ..cias_state::node::Node::example(site(""))
+            },
             ..example_node()
         };
         let (this, other) = (&*network_key(&node.site.networks[0].name), "networks.new");
