@@ -33,8 +33,6 @@ const AT_ONCE: &[Row] = &[
     ("enrol.mode = 'approve'", "cias enrol list | grep -w approve"),
     ("role.priority = 60", super::day_two::HAS_NEW_SITE),
     ("proxmox.repository = 'test'", "apt-get update --print-uris | grep /pve-test/"),
-    ("guests.takeover = 'leave'", "ls /etc/pve/priv/cias/no-takeover/*"),
-    ("moosefs.goal = 3", "mfsgetsclass /mnt/mfs | grep 3CP"),
     ("moosefs.trash_time = 7200", "mfsgettrashtime /mnt/mfs | grep 7200"),
     ("moosefs.clients = ['10.254.255.254', '10.0.0.99']", "iptables-save | grep -F 10.0.0.99"),
     ("moosefs.wan_web_view = true", "grep -r 192.168.56.111:9425 /data/cias/"),
@@ -78,9 +76,8 @@ const AFTER_REBOOT: &[Row] = &[
     // The lab's bond is a plain interface, and its kernel may lack VLANs.
     ("network.bond_mode = '802.3ad'", "grep 'bond-mode 802.3ad' /etc/network/interfaces"),
     ("network.bond_miimon = 200", "grep 'bond-miimon 200' /etc/network/interfaces"),
-    ("network.vlan_aware = true", "grep 'bridge-vlan-aware yes' /etc/network/interfaces"),
     ("[[networks]]\nname = 'nas'\nvlan = 40\nmtu = 1400\nsubnet = '172.17.0.0/16'\ncarries = ['migration']",
-     "grep -A 2 'iface vmbr0.40' /etc/network/interfaces | grep 'mtu 1400'"),
+     "grep -A 2 'iface bond0.40' /etc/network/interfaces | grep 'mtu 1400'"),
     ("[[nodes.machine]]\nserial = 'LAB-0'\naddress = '10.254.0.1'\nother_addresses = ['172.17.9.9']",
      "grep 'address 172.17.9.9/16' /etc/network/interfaces"),
 ];
@@ -91,7 +88,8 @@ const STORED: &str = "
     watch.minutes = 45
     power = { targets = ['10.0.0.254'], ups_only = false }
     role = { wait_for_lan = true, allow_small_master = false }
-    guests.cluster_nodes = [105]
+    guests = { takeover = 'leave', cluster_nodes = [105] }
+    moosefs.goal = 3
     backup.gateway = 'sun 05:00'
     proxmox.version = '9'
     site = { country = 'at', keyboard = 'de' }
@@ -255,6 +253,7 @@ mod tests {
         ("they would rename the founder, or need a range", "site.rack nodes.name_pattern nodes.addresses nodes.first_number role.founder.mac role.founder.serial"),
         ("they need another host", "network.witness network.qdevice power.ups site.secrets.storage.keyring nas.position nas.rack nas.name nas.address nas.content"),
         ("they need other NICs, or a tagged LAN", "network.ports.only networks.ports networks.bond_mode network.guest_vlans"),
+        ("without a kernel that filters VLANs, the node would lose its LAN", "network.vlan_aware"),
         ("they need open storage, which `closed-storage` closes", "moosefs.closed moosefs.networks"),
         ("only Proxmox VE 3.2 has them", "master.watchdog guests.watchdog guests.takeover_seconds guests.restore_minutes"),
         ("the node needs its data disk; `one-site-file` changes it", "disks.enable"),
