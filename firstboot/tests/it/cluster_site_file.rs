@@ -250,6 +250,27 @@ fn a_bridge_that_the_administrator_has_made_meanwhile_survives_the_boot() {
 }
 
 #[test]
+fn no_boot_takes_the_lan_all_of_its_nics() {
+    let node = running_member("[network]\nports.only = ['eth1']\n");
+    let working = boot(&node);
+    for nic in ["eth0", "eth9"] {
+        let site = node.read("master/etc/cias/site.toml");
+        let (start, _) = site.rsplit_once("ports.only").unwrap();
+        node.put(
+            "master/etc/cias/site.toml",
+            format!("{start}ports.only = ['{nic}']\n"),
+        );
+        node.put(MISSED_MARKER, "");
+        run(&node);
+        assert!(node.read("etc/cias/site.toml").contains(nic));
+        assert_eq!(boot(&node), working);
+        assert!(reboot_reason(&node).contains("network.ports"));
+    }
+    let log = node.read("var/log/cias/firstboot.log");
+    assert!(log.contains("none of its NICs (eth1)"), "{log}");
+}
+
+#[test]
 fn a_change_that_is_taken_back_before_the_reboot_needs_none() {
     let node = member("", "[network]\nports.only = ['eth0']\n");
     let nic = |name: &str, state| {

@@ -23,7 +23,7 @@ use cias_site::schema::Effect;
 use cias_site::{Site, changes};
 use cias_state::{journal, owned_file};
 
-use super::interfaces::{INTERFACES_FILE, PENDING_INTERFACES_FILE};
+use super::interfaces::{INTERFACES_FILE, PENDING_INTERFACES_FILE, bond_nics};
 use super::plan::render_interfaces;
 use super::stanzas;
 use crate::{bond, node};
@@ -111,6 +111,15 @@ fn require_no_guest_on(root: &Sysroot, bridge: &str) -> Result<()> {
 
 /// The path and the new text of each file that has to change.
 fn changed_files(root: &Sysroot, pending: &PendingNetwork) -> Result<Vec<(&'static str, String)>> {
+    // Only a NIC that is in the bond has shown that it reaches the LAN.
+    let [old, new] = [&pending.before, &pending.after].map(|it| bond_nics(it).unwrap_or_default());
+    if !old.is_empty() && old.iter().all(|nic| !new.contains(nic)) {
+        return Err(refused(format!(
+            "the LAN would keep none of its NICs ({}): first add the new one and reboot, then take the old ones out",
+            old.join(", ")
+        )));
+    }
+
     let included = bond::read_included_files(root)?;
     let mut changed = Vec::new();
     // On Proxmox VE 3.2, the web interface's file replaces the other later in the boot.

@@ -37,19 +37,23 @@ pub(super) fn carry_over(
     };
 
     let all_changed = format!("{changed}\n{included}");
+    let all = text.lines().chain(included.lines());
+    let all: Vec<String> = all.map(str::to_owned).collect();
+    let stanza_of = |name: &str| find(&all, name).map_or_default(|range| &all[range]);
+    let is_own_address = |line: &String| {
+        words(line).starts_with(&["address"]) && before.lines().all(|it| words(it) != words(line))
+    };
     for name in removed(before, after) {
-        if has_use_for(&all_changed, name) {
+        if has_use_for(&all_changed, name) || stanza_of(name).iter().any(is_own_address) {
             return Err(format!("your settings need {name}, which would be removed"));
         }
     }
-    let all = text.lines().chain(included.lines());
-    let all: Vec<String> = all.map(str::to_owned).collect();
     let (before, after) = (parse(before), parse(after));
     let is_nic = |name: &str| after.iter().any(|it| it.name == name && it.is_nic);
     for new in after.iter().filter(|it| !it.is_nic) {
         let name = new.name;
         let old = before.iter().find(|old| old.name == name);
-        let found = find(&all, name).map_or_default(|range| &all[range]);
+        let found = stanza_of(name);
         let has_option = |option: &&str| found.iter().any(|line| words(line) == words(option));
         if old.is_none() && !found.is_empty() && !new.options.iter().all(has_option) {
             return Err(format!("you have made a {name} of your own"));
@@ -285,6 +289,10 @@ mod tests {
                 assert!(error.contains(wanted), "{own}: {error}");
             }
         }
+
+        let with_address = with_bridge.clone() + "\taddress 192.0.2.1/24\n";
+        let error = carry_over(&with_address, "", &with_bridge, &one).unwrap_err();
+        assert!(error.contains("need vmbr1"), "{error}");
 
         // The administrator has taken eth1 out, and the site now excludes another NIC.
         let three = bonding("eth0 eth1 eth2");
