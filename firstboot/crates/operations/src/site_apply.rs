@@ -92,7 +92,7 @@ fn read_input(path: &Path) -> Result<ApplyInput> {
     if path == Path::new("-") {
         // The parser's error might quote a secret.
         return serde_json::from_reader(io::stdin().lock()).map_err(|_| {
-            ErrorClass::BadInput.error("the input is cut short, or not from `cias-builder apply`")
+            ErrorClass::BadInput.error("the input is cut short, or not from `cias-builder apply` on your workstation: repeat that")
         });
     }
     let loaded = cias_site::load_for_apply(path)?;
@@ -119,7 +119,8 @@ fn plan_reboots(
 }
 
 fn describe_postponed(nodes: &[String], obstacle: &anyhow::Error) -> String {
-    let remedy = "run `cias-builder apply` or `cias site apply --reboot` later";
+    let remedy =
+        "later run `cias-builder apply` on your workstation, or `cias site apply --reboot`";
     if nodes.is_empty() {
         return format!("the reboots of an earlier run are unfinished: {remedy}");
     }
