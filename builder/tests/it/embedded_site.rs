@@ -61,7 +61,7 @@ fn the_site_on_an_image_is_printed_with_its_secrets_hidden() {
         text.contains("mail = \"a@example.com\"\n") && text.contains(&*secrets.join_key_public),
         "{text}"
     );
-    assert_eq!(hidden.len(), 11, "{hidden:#?}");
+    assert_eq!(hidden.len(), 12, "{hidden:#?}");
 }
 
 #[test]
