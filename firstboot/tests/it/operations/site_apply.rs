@@ -36,6 +36,7 @@ fn node_with(others: &[PeerState]) -> Node {
         node.put(path, text);
     }
     node.stub("ssh", Some(OLDER_SSH));
+    node.stub("ip", Some("true"));
     node
 }
 
