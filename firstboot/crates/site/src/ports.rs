@@ -5,7 +5,7 @@ use std::fmt;
 use serde::{Serialize, Serializer};
 
 use super::reader::TableReader;
-use super::schema::Effect::AfterReboot;
+use super::schema::Effect::{AfterReboot, AtNextUse};
 use super::schema::declare;
 use super::{HardwareId, MachineEntry, Site, values};
 
@@ -113,11 +113,11 @@ pub(crate) fn read(section: &TableReader) -> NicRules {
 
 /// Reads `[nodes.machine.ports]`.
 pub(crate) fn read_for_server(section: &TableReader) -> ServerNicRules {
-    let except = declare(section, "except", AfterReboot)
-        .means("further NICs not to bond on this server")
+    let except = declare(section, "except", AtNextUse)
+        .means("further NICs not to bond on this server, from its next reboot on")
         .list(nic_selector);
-    let only = declare(section, "only", AfterReboot)
-        .means("the NICs to bond on this server, whatever `network.ports` says")
+    let only = declare(section, "only", AtNextUse)
+        .means("the NICs to bond on this server from its next reboot on, whatever `network.ports` says")
         .not_empty(NAME_A_NIC)
         .list(nic_selector);
     report_contradiction(section, "only", &only, &except);
