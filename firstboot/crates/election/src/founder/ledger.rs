@@ -254,9 +254,8 @@ impl Ledger {
             )));
         }
         Err(ErrorClass::Refused.error(format!(
-            "all {count} addresses of nodes.rows and nodes.positions are given, {retired} of them to nodes that were removed, or in use, and none is \
-             given twice: widen nodes.positions in the Master's /etc/cias/site.toml (up to 1..254), and end its agent, which init starts again: \
-             `pkill -f 'cias-firstboot agent'`"
+            "all {count} addresses of nodes.rows and nodes.positions are taken, {retired} of them by nodes that were removed: \
+             widen nodes.positions (up to 1..254) with `cias site apply`"
         )))
     }
 
