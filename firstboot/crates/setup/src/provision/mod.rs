@@ -131,7 +131,7 @@ fn ordered_steps(
     steps.push(Box::new(ConfigureKeepalived::new(node)));
     steps.extend(moosefs::steps::steps(node, master_role));
     // Before the first download.
-    steps.extend(proxmox_settings::steps(site, state, identity));
+    steps.extend(proxmox_settings::steps(node, state));
     if master_role.is_master() {
         // First, because a backup job may name one of these storages.
         steps.extend(declared::steps(site, state));

@@ -12,6 +12,7 @@ use cias_platform::{node_certificate, pmxcfs, subscription};
 use cias_site::{NodeIdentity, Site};
 use cias_state::engine;
 use cias_state::journal::{self, Journal, JournalState, PROVISION_STAGE, WorkProgress};
+use cias_state::node::Node;
 use cias_state::periodic::TaskNode;
 use cias_state::step::{Step, StepFinding};
 use cias_storage::definitions::step::has_outdated_site;
@@ -75,14 +76,13 @@ fn is_subscription_due(root: &Sysroot, site: &Site, node: &NodeIdentity) -> Resu
 }
 
 /// A step stays once it has run, so that it notices the removal of its key.
-pub(super) fn steps(site: &Site, state: &JournalState, node: &NodeIdentity) -> Vec<Box<dyn Step>> {
+pub(super) fn steps(node: &Node, state: &JournalState) -> Vec<Box<dyn Step>> {
     let mut steps: Vec<Box<dyn Step>> = Vec::new();
     for setting in [&CERTIFICATE, &PROXY, &SUBSCRIPTION] {
         let mut earlier = state.stages.iter().flat_map(|stage| &stage.steps);
-        if (setting.is_wanted)(site) || earlier.any(|step| step.name == setting.action) {
+        if (setting.is_wanted)(&node.site) || earlier.any(|step| step.name == setting.action) {
             steps.push(Box::new(ProxmoxSettingStep {
                 setting,
-                site: site.clone(),
                 node: node.clone(),
                 failure: RefCell::default(),
             }));
@@ -93,17 +93,18 @@ pub(super) fn steps(site: &Site, state: &JournalState, node: &NodeIdentity) -> V
 
 impl ProxmoxSetting {
     /// A node that lacks the cluster's site file would bring old settings back.
-    fn must_apply(&self, root: &Sysroot, site: &Site, node: &NodeIdentity) -> Result<bool> {
-        Ok(!has_outdated_site(root)? && (self.is_due)(root, site, node)?)
+    fn must_apply(&self, node: &Node) -> Result<bool> {
+        let root = &node.root;
+        Ok(!has_outdated_site(root)? && (self.is_due)(root, &node.site, &node.identity)?)
     }
 
     /// For the agent: does what the step would, and ends the warning about its failure.
-    fn catch_up(&self, node: &TaskNode) -> Result<()> {
-        let (site, identity) = (node.site()?, node.identity()?);
-        if self.must_apply(node.root, &site, &identity)? {
-            (self.apply)(node.system, &site, &identity).context(self.action)?;
+    fn catch_up(&self, task: &TaskNode) -> Result<()> {
+        let node = task.load()?;
+        if self.must_apply(&node)? {
+            (self.apply)(task.system, &node.site, &node.identity).context(self.action)?;
         }
-        self.end_warning(node.root)
+        self.end_warning(&node.root)
     }
 
     fn end_warning(&self, root: &Sysroot) -> Result<()> {
@@ -149,8 +150,7 @@ pub(crate) fn retry_failed(node: &TaskNode) -> Result<()> {
 
 struct ProxmoxSettingStep {
     setting: &'static ProxmoxSetting,
-    site: Site,
-    node: NodeIdentity,
+    node: Node,
     /// The warning, once the setting has failed in this run.
     failure: RefCell<Option<String>>,
 }
@@ -170,14 +170,11 @@ impl Step for ProxmoxSettingStep {
         self.setting.action
     }
 
-    fn check(&self, system: &System) -> Result<StepFinding> {
+    fn check(&self, _: &System) -> Result<StepFinding> {
         if let Some(failure) = self.failure.borrow().clone() {
             return Ok(StepFinding::warnings([failure]));
         }
-        let must_apply = self
-            .setting
-            .must_apply(&system.root, &self.site, &self.node);
-        Ok(match must_apply {
+        Ok(match self.setting.must_apply(&self.node) {
             Ok(false) => StepFinding::done(),
             Ok(true) => StepFinding::todo(self.setting.action),
             Err(error) => StepFinding::warnings([self.warning_for(error)?]),
@@ -185,7 +182,7 @@ impl Step for ProxmoxSettingStep {
     }
 
     fn apply(&self, system: &System) -> Result<Vec<String>> {
-        if let Err(error) = (self.setting.apply)(system, &self.site, &self.node) {
+        if let Err(error) = (self.setting.apply)(system, &self.node.site, &self.node.identity) {
             self.failure.replace(Some(self.warning_for(error)?));
         }
         Ok(Vec::new())
