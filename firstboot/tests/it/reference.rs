@@ -65,7 +65,7 @@ const SHORTER_VALUES: [(&str, &str); 8] = [
     ("true or false", "boolean"),
     ("an IPv4 address", "an address"),
     ("an IPv4 network", "a network"),
-    ("a list, each item ", "a list, each "),
+    ("a list, each item ", "list: "),
     ("text on one line, without blanks at its ends", "text"),
     ("one of: ", ""),
     (", as `cias-builder init` makes them", ""),
@@ -271,6 +271,7 @@ fn table(keys: &[(&SiteKey, &str)]) -> String {
 
 fn legend() -> String {
     let mut text = "\n| value | stands for |\n|---|---|\n".to_owned();
+    text += "| list: | any number of these, in square brackets |\n";
     for (word, description) in VALUE_KINDS {
         writeln!(text, "| {word} | {description} |").unwrap();
     }

@@ -125,7 +125,7 @@ pub(super) fn read(section: &TableReader, net: &NetworkConfig) -> Option<Gateway
     let forwarders = declare(section, "forwarders", IN_ROUTER_FILE)
         .means(
             "resolvers that the appliance asks for names outside the site; by default the upstream \
-             router. They go into the first `router.toml`",
+             router",
         )
         .with_example("192.168.56.53")
         .list(values::address);

@@ -217,7 +217,7 @@ fn read_network(section: &TableReader, earlier: &[ExtraNetwork]) -> ExtraNetwork
         carries: sorted(
             declare(section, "carries", AfterReboot)
                 .means(
-                    "what uses the network; `cias site apply` adds no link to corosync, and does \
+                    "what uses the network; a change adds no link to corosync, and does \
                      not move Ceph",
                 )
                 .list(Traffic::parse),

@@ -13,7 +13,7 @@ use crate::values::{self, Validated, accept_if};
 /// The name under which a change of any subscription is reported.
 pub(crate) const SUBSCRIPTIONS: &str = "site.secrets.subscription";
 
-const NEW_FINGERPRINTS: &str = "at once, and may change the fingerprint of each node's certificate";
+const NEW_FINGERPRINTS: &str = "with new fingerprints of the nodes' certificates";
 
 const WANTED_PROXY: &str =
     "http://HOST:PORT or http://USER:PASSWORD@HOST:PORT, with %40 for an @ in the login and so on";

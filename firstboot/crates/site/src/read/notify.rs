@@ -15,10 +15,7 @@ const WEBHOOK_FORMATS: &[&str] = &["json", "discord", "slack", "gotify", "ntfy"]
 
 pub(super) fn webhook(section: &TableReader) -> Option<String> {
     declare(section, "webhook", AtOnce)
-        .means(
-            "a URL to which alarms are also posted. It counts as a secret, and may be in the \
-             secrets file",
-        )
+        .means("a URL to which alarms are also posted")
         .confidential_text(values::url)
 }
 
