@@ -49,6 +49,7 @@ pub(crate) fn answer_prompt(screen: &str) -> Option<String> {
         ("password for all nodes: ", ROOT_PASSWORD),
         ("Once more: ", ROOT_PASSWORD),
         ("mail address: ", "admin@example.com"),
+        ("change later [example.com]: ", "home.arpa"),
         ("change later [cluster]: ", "home"),
         ("(yes/no) ", "yes"),
         ("]: ", ""),
