@@ -204,11 +204,7 @@ mod tests {
         let mut site = example_site();
         // Without /etc/pve, the proxy cannot be set.
         site.secrets.http_proxy = Some("http://proxy:80".to_owned());
-        let steps = steps(
-            &site,
-            &JournalState::default(),
-            &site.founder_identity(None),
-        );
+        let steps = steps(&Node::example(site), &JournalState::default());
         let mut journal = Journal::open(&root).unwrap();
         let fake = Pve9Fake::default();
         engine::run_stage(PROVISION_STAGE, &steps, &fake.on(tree.root()), &mut journal).unwrap();
