@@ -16,7 +16,7 @@ use nix::unistd::Pid;
 
 use super::cancel::CancelSubscription;
 use super::table::{self, ProgramSpec};
-use super::{CancelToken, Command, Output, Runner, RunningCommand, conversation};
+use super::{CancelToken, Command, Output, Runner, RunningCommand, conversation, unkillable};
 use crate::failpoint;
 use crate::outcome::ErrorClass;
 
@@ -131,7 +131,7 @@ impl Runner for HostRunner<'_> {
 }
 
 /// The error of a command that was killed because the program is stopping.
-fn interrupted() -> anyhow::Error {
+pub(super) fn interrupted() -> anyhow::Error {
     ErrorClass::Interrupted.error("it was interrupted")
 }
 
@@ -146,8 +146,10 @@ fn execute(command: &Command, rows: Option<&[ProgramSpec]>, stop: &CancelToken) 
     } else {
         Stdio::null()
     };
+    let context = || format!("running `{}`", command.line());
+    unkillable::wait_for_turn(command, stop).with_context(context)?;
     let child = spawn(command, rows, stdin)?;
-    collect_output(child, command, stop).with_context(|| format!("running `{}`", command.line()))
+    collect_output(child, command, stop).with_context(context)
 }
 
 /// The environment variable in which `cias-builder` may get the text of a secrets file.
@@ -249,7 +251,9 @@ fn collect_output(mut child: Child, command: &Command, stop: &CancelToken) -> Re
             }
             Ok(CommandEvent::InputClosed) => {}
             Err(_) => {
-                kill_group(group, &events, command.grace);
+                if !kill_group(group, &events, command.grace) {
+                    unkillable::remember(command, events);
+                }
                 anyhow::bail!(
                     "it did not end within {} s and was killed",
                     command.timeout.as_secs()
@@ -302,15 +306,21 @@ pub(super) fn captured_text(captured: &Mutex<Vec<u8>>) -> String {
 }
 
 /// Kills a command with its children and waits for its exit, so that it writes nothing afterwards.
-pub(super) fn kill_group(group: Pid, events: &mpsc::Receiver<CommandEvent>, grace: Duration) {
+/// Returns whether it has exited.
+pub(super) fn kill_group(
+    group: Pid,
+    events: &mpsc::Receiver<CommandEvent>,
+    grace: Duration,
+) -> bool {
     // The group may have exited at this very moment.
     let _ = killpg(group, Signal::SIGKILL);
     let deadline = Instant::now() + grace;
     while let Ok(event) = events.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
         if matches!(event, CommandEvent::Exited(_)) {
-            break;
+            return true;
         }
     }
+    false
 }
 
 /// Keeps the first [`MAX_STREAM_BYTES`] bytes of a stream and drops the rest, so that the command

@@ -9,6 +9,7 @@ mod conversation;
 pub mod fake;
 mod host;
 pub mod table;
+mod unkillable;
 
 use std::ffi::OsString;
 use std::time::Duration;
