@@ -130,8 +130,12 @@ pub fn begin(
                 .push(format!("`cias maintenance on` on {name} moves its guests"));
         }
     }
+    let is = match confirmation {
+        Confirmation::DryRun => "would be",
+        _ => "is",
+    };
     done.steps.push(format!(
-        "{name} is in maintenance until `cias maintenance off`"
+        "{name} {is} in maintenance until `cias maintenance off`"
     ));
     Ok(done)
 }
