@@ -14,6 +14,9 @@ use super::{CancelToken, Command};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
+/// So many may hang before the next one waits. A short program then never waits, and keeps its own deadlines.
+const TOLERATED: usize = 8;
+
 static KILLED: Mutex<Vec<KilledCommand>> = Mutex::new(Vec::new());
 
 struct KilledCommand {
@@ -48,14 +51,17 @@ pub(super) fn wait_for_turn(command: &Command, stop: &CancelToken) -> Result<()>
 }
 
 /// A process may hang for ever on a mount that has been replaced, so another does start after a pause. That
-/// doubles with each one that hangs.
+/// doubles with each one that hangs, up to about an hour.
 fn is_held_back(line: &str) -> bool {
     let is_exit = |event| matches!(event, CommandEvent::Exited(_));
     let mut killed = KILLED.lock().unwrap_or_else(PoisonError::into_inner);
     killed.retain(|it| !it.events.try_iter().any(is_exit));
 
     let hanging: Vec<_> = killed.iter().filter(|it| it.line == line).collect();
-    let pause = Duration::from_secs(1 << hanging.len().min(20));
+    let Some(excess) = hanging.len().checked_sub(TOLERATED) else {
+        return false;
+    };
+    let pause = Duration::from_secs(2 << excess.min(11));
     let newest = hanging.last();
     newest.is_some_and(|it| it.killed_at.elapsed() < pause)
 }
@@ -83,13 +89,14 @@ mod tests {
         let count_starts = || fs::read(starts.path()).unwrap().len();
         let deadline = Instant::now() + Duration::from_mins(2);
 
-        while count_starts() == 0 {
+        while count_starts() < TOLERATED {
             assert!(runner.run(&command).is_err() && Instant::now() < deadline);
         }
         for _ in 0..10 {
             assert!(runner.run(&command).is_err());
         }
-        assert!(count_starts() <= 5, "{} have started", count_starts());
+        let started = count_starts();
+        assert!(started <= TOLERATED + 4, "{started} have started");
 
         drop(starts);
         while runner.run(&command).is_err() {
