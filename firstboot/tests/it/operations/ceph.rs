@@ -115,7 +115,7 @@ fn a_maintenance_clears_only_the_flag_that_it_has_set_and_only_once_the_osd_is_b
 fn no_node_goes_while_ceph_catches_up_or_with_the_last_manager() {
     let node = ceph_master(&[Alive, Alive]);
     let words = "maintenance on --dry-run";
-    assert_prints(&node, words, 0, &["a is in maintenance"]);
+    assert_prints(&node, words, 0, &["a would be in maintenance"]);
 
     use_status(&node, "osd-down");
     assert_prints(
@@ -135,7 +135,7 @@ fn no_node_goes_while_ceph_catches_up_or_with_the_last_manager() {
     // What `pveceph init` leaves is no Ceph yet.
     node.put("etc/pve/ceph.conf", "[global]\n\tfsid = 1\n");
     node.stub("ceph", Some("exit 1"));
-    assert_prints(&node, words, 0, &["a is in maintenance"]);
+    assert_prints(&node, words, 0, &["a would be in maintenance"]);
 }
 
 #[test]

@@ -331,7 +331,7 @@ fn the_dry_runs_of_dead_and_maintenance_name_each_target_and_change_nothing() {
         &node,
         "maintenance on d --dry-run",
         0,
-        &["d is in maintenance"],
+        &["d would be in maintenance"],
     );
     assert_prints(
         &node,

@@ -73,10 +73,11 @@ mod tests {
     use super::*;
     use crate::runner::{HostRunner, Runner};
 
-    /// Stands in for an unkillable process by leaving the group that gets the signal. It adds a byte to a file,
-    /// and hangs until that is gone.
-    const SURVIVOR: &str = r#"setpgrp 0, getpgrp getppid; open F, "+<", $ARGV[0] or exit;
-        seek F, 0, 2; print F "x"; close F; select undef, undef, undef, 0.05 while -e $ARGV[0]"#;
+    /// Stands in for an unkillable process by leaving the group that gets the signal for its child's. It adds
+    /// a byte to a file, and hangs until that is gone.
+    const SURVIVOR: &str = r#"open F, "+<", $ARGV[0] or exit;
+        if ($child = fork) { setpgrp $child, $child; setpgrp 0, $child; sysseek F, 0, 2; syswrite F, "x" }
+        select undef, undef, undef, 0.05 while -e $ARGV[0]"#;
 
     #[test]
     fn commands_that_cannot_be_killed_do_not_pile_up() {
