@@ -1,7 +1,7 @@
 //! Holds a command back while earlier ones with the same line cannot be killed.
 //!
 //! A process that waits for a FUSE daemon outlives SIGKILL, with our threads and pipes for it. A probe that is
-//! repeated while MooseFS has no Master would use up a daemon's file descriptors within hours.
+//! repeated while there is no Master would use up a daemon's file descriptors within hours.
 
 use std::sync::mpsc::Receiver;
 use std::sync::{Mutex, PoisonError};
