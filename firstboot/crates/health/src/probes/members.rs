@@ -25,8 +25,8 @@ use crate::status::votes::{ElectionStatus, failover_warning};
 /// How long a boot, or the second node's join, may leave a node without the others.
 const FORMING_TIME: Duration = Duration::from_mins(3);
 
-/// `/etc/pve` may hang after the loss of a node, which must be reported all the same. But that is
-/// mailed only once, and a busy node needs several seconds to read what becomes of the guests.
+/// How long the alert about a lost node waits to learn what becomes of its guests. The alert is mailed only
+/// once, and a busy node needs several seconds for the reading. But `/etc/pve` may hang, so the wait must end.
 const GUESTS_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The other members that are in service, and that the election daemon does not hear.
