@@ -4,6 +4,7 @@
 use std::fs::{self, File};
 use std::ops::RangeInclusive;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::time::Duration;
 
 use anyhow::Result;
 use nix::fcntl::{FallocateFlags, OFlag, fallocate};
@@ -18,6 +19,10 @@ const PAGE_BYTES: u64 = PAGE as u64;
 
 /// Timers add packets now and then, so the median of so many rounds counts.
 const ROUNDS: u64 = 7;
+
+/// What a read costs depends on the handle's lease, so each round begins without one. And after
+/// half a second a chunkserver closes an idle chunk and syncs `.intents`, which no request waits for.
+const PAUSE: Duration = LEASE.saturating_add(Duration::from_millis(500));
 
 // The types of packets, from `MFSCommunication.h`.
 /// The mount's requests to the Master, without `STATFS` and the periodic reports.
@@ -96,8 +101,7 @@ fn total_cost(cluster: &Cluster) -> Result<Cost> {
 fn median_cost(cluster: &Cluster, request: Request) -> Result<Cost> {
     let mut columns: [Vec<usize>; 6] = Default::default();
     for round in 1..=ROUNDS {
-        // What a read costs depends on the handle's lease, so each round begins without one.
-        std::thread::sleep(LEASE);
+        std::thread::sleep(PAUSE);
         let before = total_cost(cluster)?;
         request(round)?;
         let after = total_cost(cluster)?;
