@@ -15,7 +15,7 @@ use cias_platform::pmxcfs::cias::LEDGER_DIR;
 use cias_site::Site;
 use nix::fcntl::Flock;
 
-use super::decide::{ProofAbility, final_round};
+use super::decide::{ProofAbility, accepts, final_round};
 use super::{parse_round, read_round, round_or_stock};
 use crate::moosefs::account::{SECRET_MODE, has_secret_access, secret_owner};
 use crate::moosefs::config_file::{ConfigFile, GENERATED_HEADER, ensure_config_dir};
@@ -84,9 +84,22 @@ fn has_text(root: &Sysroot, text: &str) -> Result<bool> {
         && has_secret_access(root, KEY_FILE)?)
 }
 
+/// Whether the key file lets this node and the others admit each other. An agent may begin a round
+/// at any moment, so the file may be one round behind until this node's agent has followed.
+///
 /// `cias plan` also asks this on a server that has no `/etc/pve` yet.
 pub(in crate::moosefs) fn is_key_file_current(root: &Sysroot, site: &Site) -> Result<bool> {
-    Ok(root.try_exists(KEY_FILE)? && has_text(root, &key_file_text(&wanted_round(root)?, site))?)
+    if !root.try_exists(KEY_FILE)? {
+        return Ok(false);
+    }
+    let wanted = wanted_round(root)?;
+    let text = root.read_text(KEY_FILE)?;
+    let Some(own) = parse_round(&text) else {
+        return Ok(false);
+    };
+
+    let admit_each_other = accepts(&own, wanted.send) && accepts(&wanted, own.send);
+    Ok(admit_each_other && text == key_file_text(&own, site) && has_secret_access(root, KEY_FILE)?)
 }
 
 /// Brings the key file up to date, if this node's `MooseFS` can use one. Returns the round.

@@ -16,7 +16,7 @@ use cias_site::testing::{example_site, example_with};
 use super::super::detect::FAULTY_VERSION;
 use super::super::dialect::{ALL_DIALECTS, V4};
 use super::super::key_file::KeyFile;
-use super::super::key_rounds::local::{KEY_FILE, suspend_proof};
+use super::super::key_rounds::local::{KEY_FILE, is_key_file_current, suspend_proof};
 use super::super::key_rounds::{self, KeyObstacle};
 use super::testing::{FakeNode, fake_node, provision};
 use super::*;
@@ -179,6 +179,24 @@ fn a_new_key_replaces_the_old_one_and_the_sites_clients_stay_exempt() {
     let after = key_file_after_rounds(&root, &site);
     assert!(requires_key(&after) && after.send != before.send);
     assert!(after.render().ends_with("\nstock 10.0.7.7/32\n"));
+}
+
+/// The agent may begin a round between the step's writing and the check that follows it.
+#[test]
+fn the_step_is_done_while_the_agent_goes_through_the_rounds() {
+    let world = founder();
+    let (root, site) = (world.tree.root(), example_site());
+    let is_done = || is_key_file_current(&root, &site).unwrap();
+    let first = root.read_text(KEY_FILE).unwrap();
+
+    key_rounds::ask_for_new_key(&root).unwrap();
+    for pass in 0..5 {
+        take_part(&root, &site).unwrap();
+        assert!(is_done(), "after pass {pass}");
+    }
+
+    fs::write(root.path(KEY_FILE), first).unwrap();
+    assert!(!is_done(), "the other nodes refuse the first key");
 }
 
 #[test]
