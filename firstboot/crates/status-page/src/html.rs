@@ -237,6 +237,18 @@ mod tests {
     }
 
     #[test]
+    fn a_command_in_a_tooltip_has_no_backticks() {
+        let mut snapshot = crate::testing::example_snapshot();
+        snapshot.promises[0].notes = vec!["first".to_owned(), "run `a \"b\"`".to_owned()];
+        snapshot.nodes[0].updates.as_mut().unwrap().unknown_reason = Some("`c` fails".to_owned());
+
+        let html = render(&snapshot, "/");
+
+        assert!(html.contains(r#"title="first; run &#x27;a &quot;b&quot;&#x27;""#));
+        assert!(html.contains(r#"title="&#x27;c&#x27; fails""#));
+    }
+
+    #[test]
     fn names_and_messages_stay_text() {
         let markup = || "\"'><img src=x>".to_owned();
         let mut snapshot = healthy_cluster(20, 2).into_snapshot(0);
