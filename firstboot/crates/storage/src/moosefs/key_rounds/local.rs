@@ -16,7 +16,7 @@ use cias_site::Site;
 use nix::fcntl::Flock;
 
 use super::decide::{ProofAbility, accepts, final_round};
-use super::{parse_round, read_round, round_or_stock};
+use super::{is_round_new, parse_round, read_round, round_or_stock};
 use crate::moosefs::account::{SECRET_MODE, has_secret_access, secret_owner};
 use crate::moosefs::config_file::{ConfigFile, GENERATED_HEADER, ensure_config_dir};
 use crate::moosefs::daemon::{MfsDaemon, lock_in_run_dir};
@@ -84,8 +84,8 @@ fn has_text(root: &Sysroot, text: &str) -> Result<bool> {
         && has_secret_access(root, KEY_FILE)?)
 }
 
-/// Whether the key file lets this node and the others admit each other. An agent may begin a round
-/// at any moment, so the file may be one round behind until this node's agent has followed.
+/// An agent may begin a round at any moment, and this node's follows some seconds later. So while
+/// the round is new, it is enough that this node and the others admit each other.
 ///
 /// `cias plan` also asks this on a server that has no `/etc/pve` yet.
 pub(in crate::moosefs) fn is_key_file_current(root: &Sysroot, site: &Site) -> Result<bool> {
@@ -99,7 +99,8 @@ pub(in crate::moosefs) fn is_key_file_current(root: &Sysroot, site: &Site) -> Re
     };
 
     let admit_each_other = accepts(&own, wanted.send) && accepts(&wanted, own.send);
-    Ok(admit_each_other && text == key_file_text(&own, site) && has_secret_access(root, KEY_FILE)?)
+    let is_in_step = own == wanted || (admit_each_other && is_round_new(root));
+    Ok(is_in_step && text == key_file_text(&own, site) && has_secret_access(root, KEY_FILE)?)
 }
 
 /// Brings the key file up to date, if this node's `MooseFS` can use one. Returns the round.

@@ -135,13 +135,18 @@ fn decide_now(root: &Sysroot, newest_key: StorageKey) -> Result<Decision> {
     Ok(decide::decide(&round, newest_key, &members))
 }
 
+/// Whether the agents may still be on their way to the current round.
+fn is_round_new(root: &Sysroot) -> bool {
+    let begun = std::fs::metadata(root.path(STORAGE_KEY_ROUND)).and_then(|file| file.modified());
+    begun.is_ok_and(|begun| begun.elapsed().unwrap_or_default() < ROUND_TIMEOUT)
+}
+
 /// The nodes for which the rounds wait, each with the reason.
 pub fn obstacles(root: &Sysroot) -> Result<Vec<(String, KeyObstacle)>> {
     let Decision::Wait(mut obstacles) = decide_now(root, newest_key(root)?.0)? else {
         return Ok(Vec::new());
     };
-    let begun = std::fs::metadata(root.path(STORAGE_KEY_ROUND)).and_then(|file| file.modified());
-    if begun.is_ok_and(|begun| begun.elapsed().unwrap_or_default() < ROUND_TIMEOUT) {
+    if is_round_new(root) {
         obstacles.retain(|(_, obstacle)| *obstacle != KeyObstacle::Behind);
     }
     Ok(obstacles)

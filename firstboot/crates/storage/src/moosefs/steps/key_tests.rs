@@ -200,6 +200,21 @@ fn the_step_is_done_while_the_agent_goes_through_the_rounds() {
 }
 
 #[test]
+fn the_step_follows_a_round_that_a_dead_agent_has_not() {
+    let world = founder();
+    let (root, site) = (world.tree.root(), example_site());
+    key_rounds::ask_for_new_key(&root).unwrap();
+    take_part(&root, &site).unwrap();
+
+    let round = fs::File::open(root.path(STORAGE_KEY_ROUND)).unwrap();
+    let begun = SystemTime::now() - Duration::from_mins(2);
+    round.set_modified(begun).unwrap();
+    provision(&world, true);
+
+    assert_eq!(KeyFile::configured(&root).unwrap().unwrap().accept.len(), 2);
+}
+
+#[test]
 fn the_proof_is_off_only_while_the_site_a_command_or_an_old_release_needs_that() {
     let world = founder();
     let (root, site) = (world.tree.root(), example_site());
