@@ -173,7 +173,10 @@ fn apply(node: &MooseFsNode, dialect: &Dialect, system: &System) -> Result<Vec<S
                 return Ok(Vec::from_iter(old_mount::warning(&system.root)));
             }
         } else {
-            return Ok(Vec::new());
+            // Somebody has opened a file since the check, perhaps only the probe of writes.
+            return Err(ErrorClass::TryLater.error(format!(
+                "{MFS_MOUNT_POINT} cannot be mounted again just now; it is tried again"
+            )));
         }
     }
 
@@ -188,8 +191,22 @@ fn apply(node: &MooseFsNode, dialect: &Dialect, system: &System) -> Result<Vec<S
 #[cfg(test)]
 mod tests {
     use cias_platform::programs::Fake;
+    use cias_state::role::MasterRole;
 
+    use super::super::testing::{context, fake_node, fake_runner, provision};
     use super::*;
+    use crate::moosefs::dialect::V4;
+
+    #[test]
+    fn a_mount_that_cannot_be_replaced_after_all_is_tried_again() {
+        let world = fake_node(&V4);
+        provision(&world, true);
+        let (node, fake) = (context(&world, MasterRole::Founder), fake_runner(&world));
+
+        let error = apply(&node, &V4, &fake.on(world.tree.root())).unwrap_err();
+
+        assert_eq!(ErrorClass::of(&error), ErrorClass::TryLater);
+    }
 
     #[test]
     fn slow_probes_extend_the_wait_and_fast_ones_do_not() {
