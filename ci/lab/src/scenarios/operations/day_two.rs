@@ -119,6 +119,7 @@ fn apply_site_file(rack: &Rack) -> Result<()> {
 fn upgrade_and_go_back(rack: &Rack) -> Result<()> {
     let second = &rack.servers[1];
     second.run(BUILD_PACKAGES)?;
+    super::upgrade::speed_up_packing(rack)?;
     second.run_expecting(
         "cias upgrade /root/new.toml",
         3,

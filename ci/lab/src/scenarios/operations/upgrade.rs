@@ -27,6 +27,12 @@ const OUTDATED_DAEMONS: &str = "$(for pid in $(pgrep -P 1 -x cias-firstboot); do
 
 const UPGRADE_MOOSEFS: &str = "cias upgrade /root/moosefs.deb --yes";
 
+/// `cias upgrade` gives `dpkg-deb` two minutes to pack the installed program. An unoptimised one is
+/// several times as large as a release's, and a container has a small share of a busy processor.
+/// Level 1 of gzip takes a tenth of the time.
+const QUICK_DPKG_DEB: &str =
+    "#!/bin/sh\nDPKG_DEB_COMPRESSOR_LEVEL=1 exec /usr/bin/dpkg-deb \"$@\"\n";
+
 /// Each server's VM on `MooseFS`, which can migrate live.
 const GUESTS: [u32; 3] = [101, 102, 103];
 
@@ -51,6 +57,13 @@ pub(crate) fn run(lab: &Lab) -> Result<()> {
 /// take its guests.
 pub(crate) fn run_alone(lab: &Lab) -> Result<()> {
     with_earlier_cluster(lab, "upgrade-alone", 1, |rack, _| upgrade_one_node(rack))
+}
+
+pub(super) fn speed_up_packing(rack: &Rack) -> Result<()> {
+    for server in &rack.servers {
+        server.write_file("/usr/sbin/dpkg-deb", 0o755, QUICK_DPKG_DEB)?;
+    }
+    Ok(())
 }
 
 fn upgrade_one_node(rack: &Rack) -> Result<()> {
@@ -148,6 +161,7 @@ fn with_earlier_cluster(
         server.write_file("/root/new.deb", 0o600, &package)?;
         server.write_file("/root/moosefs.deb", 0o600, &moosefs)?;
     }
+    speed_up_packing(&rack)?;
     rack.note(&format!("a cluster of {version}"));
 
     let guests = &GUESTS[..count];
