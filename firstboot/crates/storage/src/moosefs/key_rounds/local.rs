@@ -84,8 +84,9 @@ fn has_text(root: &Sysroot, text: &str) -> Result<bool> {
         && has_secret_access(root, KEY_FILE)?)
 }
 
-/// An agent may begin a round at any moment, and this node's follows some seconds later. So while
-/// the round is new, it is enough that this node and the others admit each other.
+/// Whether `cias run` can leave the key file as it is. Any agent may begin a round at any moment,
+/// and this node's agent follows some seconds later. So while the round is new, it is enough that
+/// this node and the others admit each other.
 ///
 /// `cias plan` also asks this on a server that has no `/etc/pve` yet.
 pub(in crate::moosefs) fn is_key_file_current(root: &Sysroot, site: &Site) -> Result<bool> {

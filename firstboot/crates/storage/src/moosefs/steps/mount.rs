@@ -173,9 +173,9 @@ fn apply(node: &MooseFsNode, dialect: &Dialect, system: &System) -> Result<Vec<S
                 return Ok(Vec::from_iter(old_mount::warning(&system.root)));
             }
         } else {
-            // Somebody has opened a file since the check, perhaps only the probe of writes.
+            // Somebody has opened a file since the check, perhaps only the write probe.
             return Err(ErrorClass::TryLater.error(format!(
-                "{MFS_MOUNT_POINT} cannot be mounted again just now; it is tried again"
+                "{MFS_MOUNT_POINT} is in use again, or its Master does not answer; it is tried again"
             )));
         }
     }
