@@ -13,7 +13,7 @@ use anyhow::{Context, Result, bail, ensure};
 
 use super::status::{ManagerStatus, Mode, NodeReport, Outcome, Service, ServiceState};
 use super::watchdog::GuardedLock;
-use super::{StopRequest, agent_lock_name, resource_id, round_length, scaled};
+use super::{StopRequest, agent_lock_name, id_of, resource_id, resources, round_length, scaled};
 use crate::db::vm::GuestKind;
 use crate::etc_pve;
 use crate::guests::{Guest, find_guest};
@@ -178,6 +178,7 @@ impl Agent<'_> {
         results.retain(|uid, _| services.values().any(|service| service.uid == *uid));
 
         let me = self.host.name();
+        let configured: Vec<_> = resources(self.host).iter().map(id_of).collect();
         let mut earlier = std::mem::take(&mut self.requests);
         self.requests
             .extend(earlier.extract_if(.., |_, request| request.worker.is_some()));
@@ -191,7 +192,10 @@ impl Agent<'_> {
                     .failed_starts
                     .get(id)
                     .is_some_and(|(_, at)| at.elapsed() < scaled(RETRY_PAUSE));
-            if is_too_early || results.contains_key(&service.uid) {
+            // The manager's status keeps a removed resource until its next round. The real daemon
+            // answers such a request with "missing resource configuration".
+            let is_removed = !configured.contains(id);
+            if is_too_early || is_removed || results.contains_key(&service.uid) {
                 continue;
             }
             self.requests.entry(id.clone()).or_insert_with(|| Request {

@@ -233,3 +233,27 @@ fn commands_ask_the_manager_and_a_stopped_daemon_disarms_the_watchdog() {
         "status: running\n"
     );
 }
+
+#[test]
+fn a_removed_resource_stays_off_although_the_managers_last_request_is_to_start_it() {
+    needs_fuse!();
+    let (lab, mut daemons) = cluster_with_resource();
+    let report = || lab.read("node2", "etc/pve/nodes/node2/lrm_status");
+    daemons.remove(2).stop();
+    wait_until("a result", || report().contains("vm:101"));
+    lab.must_run("node2", "ha-manager remove vm:101 && qm stop 101");
+
+    // The manager renews its request in each round, until it notices the removal.
+    let status = lab.read("node1", "etc/pve/ha/manager_status");
+    let renewed = status.replace(r#""uid":""#, r#""uid":"renewed"#);
+    lab.write("node1", "etc/pve/ha/manager_status", &renewed);
+
+    wait_until("the next round", || {
+        let report = report();
+        !report.is_empty() && (report.contains("renewed") || !report.contains("vm:101"))
+    });
+    assert_eq!(
+        output_of(&lab, "node2", "qm status 101"),
+        "status: stopped\n"
+    );
+}
