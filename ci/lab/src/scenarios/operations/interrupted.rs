@@ -256,6 +256,7 @@ pub(crate) fn upgrade(rack: &mut Rack) -> Result<()> {
     let version = env!("CARGO_PKG_VERSION");
     let package = node_package::assemble_with(InitFlavour::SysVinit, program, version, 1)?;
     rack.servers[1].write_file("/root/new.deb", 0o600, package.to_bytes()?)?;
+    super::upgrade::speed_up_packing(rack)?;
 
     run_with_kills(rack, 1, "cias upgrade /root/new.deb --yes")?;
     rack.wait_on_each("[ -e /var/lib/cias/current.deb ]")?;
