@@ -134,10 +134,11 @@ pub(super) fn run(rack: &mut Rack) -> Result<()> {
     super::apply::set_mtus_at_boot(rack)?;
     rack.net.ip("address add 10.0.0.253/8 dev lan")?;
     let webhook = http::listen(rack.net)?;
-    let listener = rack
+    // Nothing listens at the template's URL, so its image can only come through the site's proxy.
+    let proxy = rack
         .net
-        .enter(|| Ok(TcpListener::bind((LAB_ADDRESS, 8101))?))?;
-    serve_http(listener, CLOUD_IMAGE.to_vec());
+        .enter(|| Ok(TcpListener::bind((LAB_ADDRESS, 3128))?))?;
+    serve_http(proxy, CLOUD_IMAGE.to_vec());
 
     let mut site = rack.site.clone();
     add_values(&mut site, STORED)?;
