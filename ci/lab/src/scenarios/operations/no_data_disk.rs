@@ -85,13 +85,14 @@ fn check_which_archives_stay(rack: &Rack) -> Result<()> {
     // An archive's name has whole seconds.
     let by_hand = "sleep 1 && vzdump 150 -storage cias-backup";
     let as_job = format!("{by_hand} -$({PRINT_JOBS} | grep -oE '(maxfiles|prune-backups) [^ ]+')");
+    let destroy = format!("id=150 && {}", rack.shell().destroy_vm);
     let dump = "/var/lib/vz/cias-backup/dump";
     let guests = format!(
         "for file in {dump}/*-150-*.vma; do vma config $file; done | sed -n 's/^name: //p' | xargs"
     );
 
     server.run(&format!("{} && {as_job}", create("old")))?;
-    server.run(&format!("qm destroy 150 && {} && {as_job}", create("new")))?;
+    server.run(&format!("{destroy} && {} && {as_job}", create("new")))?;
     rack.wait_on(1, &format!("ls {dump} | grep -E 'kept|protected'"))?;
     server.run(&format!("{as_job} && {as_job}"))?;
     server.assert_output(&guests, "old new new")?;
@@ -106,7 +107,7 @@ fn check_which_archives_stay(rack: &Rack) -> Result<()> {
     )?;
     rack.wait_on(1, "grep 150 /var/lib/cias/skipped-backups.json")?;
     server.assert_output(&guests, "old new new new")?;
-    server.run("qm destroy 150")?;
+    server.run(&destroy)?;
     Ok(())
 }
 
