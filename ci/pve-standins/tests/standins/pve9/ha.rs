@@ -38,9 +38,16 @@ impl Drop for Daemon {
     }
 }
 
-/// Two nodes, of which the first manages and the second has the resource vm:101. The last daemon is
-/// the second node's pve-ha-lrm.
-fn cluster_with_resource() -> (Lab, Vec<Daemon>) {
+/// The daemons of a cluster's HA, which run until they are stopped or dropped.
+struct HaDaemons {
+    _watchdogs: [Daemon; 2],
+    manager: Daemon,
+    _first_lrm: Daemon,
+    second_lrm: Daemon,
+}
+
+/// Two nodes, of which the first manages and the second has the resource vm:101.
+fn cluster_with_resource() -> (Lab, HaDaemons) {
     let lab = install(2);
     for node in ["node1", "node2"] {
         lab.write(node, "etc/pve-standins-speed", "5");
@@ -48,21 +55,19 @@ fn cluster_with_resource() -> (Lab, Vec<Daemon>) {
         lab.must_run(node, "mkdir run");
     }
     let lab = form_cluster(lab);
-    let daemons = [
-        ("node1", "watchdog-mux"),
-        ("node2", "watchdog-mux"),
-        ("node1", "pve-ha-crm"),
-        ("node1", "pve-ha-lrm"),
-        ("node2", "pve-ha-lrm"),
-    ];
-    let daemons = daemons.map(|(node, name)| Daemon::start(&lab, node, name));
+    let daemons = HaDaemons {
+        _watchdogs: ["node1", "node2"].map(|node| Daemon::start(&lab, node, "watchdog-mux")),
+        manager: Daemon::start(&lab, "node1", "pve-ha-crm"),
+        _first_lrm: Daemon::start(&lab, "node1", "pve-ha-lrm"),
+        second_lrm: Daemon::start(&lab, "node2", "pve-ha-lrm"),
+    };
 
     lab.must_run(
         "node2",
         "qm create 101 -virtio0 a_mfs:0.001 && ha-manager add 101 --comment a:b",
     );
     wait_for_service(&lab, "node2, started");
-    (lab, daemons.into())
+    (lab, daemons)
 }
 
 fn wait_for_service(lab: &Lab, node_and_state: &str) {
@@ -205,7 +210,7 @@ fn a_failed_start_is_repeated_as_often_as_the_resource_allows() {
 #[test]
 fn commands_ask_the_manager_and_a_stopped_daemon_disarms_the_watchdog() {
     needs_fuse!();
-    let (lab, mut daemons) = cluster_with_resource();
+    let (lab, daemons) = cluster_with_resource();
     let run = |line: &str| output_of(&lab, "node2", line);
     assert_eq!(
         lab.read("node2", "etc/pve/ha/resources.cfg"),
@@ -225,7 +230,7 @@ fn commands_ask_the_manager_and_a_stopped_daemon_disarms_the_watchdog() {
 
     let marker = lab.path("node2", "run/watchdog-mux.active");
     assert!(marker.exists());
-    daemons.pop().unwrap().stop();
+    daemons.second_lrm.stop();
     wait_for_service(&lab, "node2, freeze");
     assert!(!marker.exists() && !lab.path("node2", "was-reset").exists());
     assert_eq!(
@@ -237,9 +242,9 @@ fn commands_ask_the_manager_and_a_stopped_daemon_disarms_the_watchdog() {
 #[test]
 fn a_removed_resource_stays_off_although_the_managers_last_request_is_to_start_it() {
     needs_fuse!();
-    let (lab, mut daemons) = cluster_with_resource();
+    let (lab, daemons) = cluster_with_resource();
     let report = || lab.read("node2", "etc/pve/nodes/node2/lrm_status");
-    daemons.remove(2).stop();
+    daemons.manager.stop();
     wait_until("a result", || report().contains("vm:101"));
     lab.must_run("node2", "ha-manager remove vm:101 && qm stop 101");
 
