@@ -49,10 +49,11 @@ impl Workstation {
         self.0.join("home/anna")
     }
 
-    /// Copies what `ci/package` has made into the user's home, and installs the .deb.
+    /// Copies the builder's .deb and .tar.gz into the user's home, and installs the .deb. The
+    /// release's `SHA256SUMS` would overwrite Proxmox's there, without which `build` refuses the ISO.
     pub(crate) fn install_package(&self) -> Result<()> {
         run_script(
-            "cp target/package/* \"$1\" && chmod -R a+rX \"$1\"",
+            "cp target/package/cias-builder* \"$1\" && chmod -R a+rX \"$1\"",
             &[&path_arg(&self.home())],
         )?;
         self.run_as_root(
