@@ -4,10 +4,10 @@
 //! node itself.
 
 use std::fs;
-use std::io::{Read, Write};
+use std::io::{ErrorKind, Read, Write};
 use std::os::unix::net::{UnixListener, UnixStream};
-use std::sync::{Mutex, PoisonError};
-use std::time::{Duration, SystemTime};
+use std::sync::{Mutex, PoisonError, mpsc};
+use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context, Result};
 
@@ -20,6 +20,8 @@ const SOCKET: &str = "/run/watchdog-mux.sock";
 /// A directory that exists while the watchdog has a client.
 const ACTIVE_MARKER: &str = "/run/watchdog-mux.active";
 const CLIENT_TIMEOUT: Duration = Duration::from_mins(1);
+/// The real daemon also looks at its clients once a second.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// A client that sends this byte last may go.
 const MAGIC_CLOSE: u8 = b'V';
 
@@ -58,16 +60,38 @@ pub fn run_multiplexer(host: &Host) -> Result<u8> {
 
 /// Reads until the client goes or falls silent, and returns whether it has disarmed the watchdog.
 fn leaves_in_order(mut client: UnixStream) -> Result<bool> {
-    client.set_read_timeout(Some(scaled(CLIENT_TIMEOUT)))?;
+    client.set_read_timeout(Some(CHECK_INTERVAL))?;
     let mut byte = [0];
+    let mut last_heard = Instant::now();
     loop {
-        match client.read(&mut byte) {
+        match client.read(&mut byte).map_err(|error| error.kind()) {
             Ok(0) => return Ok(byte[0] == MAGIC_CLOSE),
-            Ok(_) => {}
-            Err(error) if error.kind() == std::io::ErrorKind::Interrupted => {}
+            Ok(_) => last_heard = Instant::now(),
+            Err(ErrorKind::Interrupted | ErrorKind::WouldBlock) => {
+                if has_expired(last_heard.elapsed()) {
+                    return Ok(false);
+                }
+            }
             Err(_) => return Ok(false),
         }
     }
+}
+
+/// At a higher speed the lock expires sooner, so a node without quorum must be reset sooner too.
+/// Nobody takes the lock of a node that has quorum. That one gets the real time, because a busy
+/// machine can hold up the writes to /etc/pve for longer than the shortened one.
+fn has_expired(silence: Duration) -> bool {
+    if silence >= CLIENT_TIMEOUT {
+        return true;
+    }
+    if silence < scaled(CLIENT_TIMEOUT) {
+        return false;
+    }
+
+    // The question waits behind a write that hangs.
+    let (sender, answer) = mpsc::channel();
+    std::thread::spawn(move || sender.send(etc_pve::is_quorate(&Host::new())).is_ok());
+    answer.recv_timeout(CHECK_INTERVAL) == Ok(false)
 }
 
 /// A cluster-wide lock whose holder is reset unless it renews the lock in time, or releases it.

@@ -97,6 +97,24 @@ fn a_resource_moves_only_after_its_cut_off_node_was_reset() {
 }
 
 #[test]
+fn the_watchdogs_time_is_not_shortened_for_a_node_that_has_quorum() {
+    needs_fuse!();
+    let (lab, daemons) = cluster_with_resource();
+    let lrm = Pid::from_raw(daemons.second_lrm.0.id().cast_signed());
+    kill(lrm, Signal::SIGSTOP).unwrap();
+
+    // The stall is the fault, and lasts longer than the 12 s that a minute has at this speed.
+    std::thread::sleep(std::time::Duration::from_secs(15));
+    assert!(!lab.path("node2", "was-reset").exists());
+
+    lab.must_run("node2", "touch alone && update-views");
+    wait_until("the move", || {
+        lab.path("node1", "etc/pve/qemu-server/101.conf").exists()
+    });
+    assert!(lab.path("node2", "was-reset").exists());
+}
+
+#[test]
 fn queued_migrations_wait_for_a_worker_which_outlives_its_round() {
     needs_fuse!();
     let (lab, _daemons) = cluster_with_resource();
