@@ -483,11 +483,23 @@ impl<'n> RackServer<'n> {
         let printed = output.stderr + &output.stdout;
         ensure!(
             output.code == code && parts.iter().all(|part| printed.contains(part)),
-            "server {}: `{line}`: wanted exit code {code} and {parts:?}, found {}:\n{printed}",
+            "server {}: `{line}`: wanted exit code {code} and {parts:?}, found {}{}:\n{printed}",
             self.number,
-            output.code
+            output.code,
+            self.explain_kill(output.code)?
         );
         Ok(printed.trim().to_owned())
+    }
+
+    /// A reset kills the commands that run on the server, and their exit code alone does not say so.
+    fn explain_kill(&self, code: i32) -> Result<&'static str> {
+        if code == 128 + Signal::SIGKILL as i32
+            && let Some(container) = self.running.borrow_mut().as_mut()
+            && container.exits_within(Duration::from_secs(2))?
+        {
+            return Ok(", since the server was reset or powered off meanwhile");
+        }
+        Ok("")
     }
 
     /// Runs a line that must succeed, and returns all that it printed.
