@@ -19,7 +19,7 @@ pub(super) const ROOT_DRIVERS: &str = "virtio_pci virtio_blk nvme dm_mod crc32c_
 /// The modules that the installer and a node may load later.
 const OTHER_MODULES: &str = "\
     efivarfs vfat nls_cp437 nls_ascii nls_utf8 dm_thin_pool autofs4 fuse nfs nfsv3 nfsv4 virtio_net virtio_rng virtio_scsi sg button evdev softdog \
-    bonding 8021q bridge nf_tables nft_compat iptable_filter xt_recent xt_tcpudp xt_multiport xt_comment ipt_REJECT";
+    bonding 8021q bridge nf_tables nft_compat nft_meta_bridge iptable_filter xt_recent xt_tcpudp xt_multiport xt_comment ipt_REJECT";
 
 /// The kernels of the backports lack this module, because their ext4 does not need it.
 const OPTIONAL_MODULE: &str = "crc32c_generic";

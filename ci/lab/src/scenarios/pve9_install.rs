@@ -156,6 +156,9 @@ fn on_newest_kernel(lab: &Lab) -> Result<()> {
     node.assert_output_contains("uname -v", "~bpo")?;
     eprintln!("lab: the kernel is {}", node.run("uname -r")?.trim());
     check_node(node, "bond0")?;
+    guest.wait_until("the filter on guests' ports", BOOT_TIMEOUT, |_| {
+        node.try_run("nft list table bridge cias | grep 'goto claims'")
+    })?;
 
     // A virtio NIC reports the speed that it is given.
     let read_active = "cat /sys/class/net/bond0/bonding/active_slave";
