@@ -4,7 +4,7 @@
 use cias_host::needs_root;
 use nix::sys::signal::Signal;
 
-use crate::support::network::{TestNetwork, until};
+use crate::support::network::{TestNetwork, until, wait_or_report};
 use crate::support::node::Node;
 use crate::support::server::Server;
 
@@ -25,8 +25,12 @@ fn master(lan: &mut TestNetwork, number: u8, more: &str) -> Server {
 
 fn wait_until_status_says(server: &Server, text: &str) {
     server.wait_for(text, |published| published.to_string().contains(text));
-    let (status, _) = server.node.assert_exit(0, &["status"]);
-    assert!(status.contains(text), "{status}");
+    // Advice about another server is withdrawn while that is not heard, as on a busy machine.
+    let status = || server.node.assert_exit(0, &["status"]).0;
+    wait_or_report(
+        || format!("{text} in {}", status()),
+        || status().contains(text).then_some(()),
+    );
 }
 
 /// Runs the command, and then does what a boot does.
