@@ -77,9 +77,10 @@ fn leaves_in_order(mut client: UnixStream) -> Result<bool> {
     }
 }
 
-/// At a higher speed the lock expires sooner, so a node without quorum must be reset sooner too.
-/// Nobody takes the lock of a node that has quorum. That one gets the real time, because a busy
-/// machine can hold up the writes to /etc/pve for longer than the shortened one.
+/// Whether a client's `silence` resets the node. Where the times of HA are shortened, its locks
+/// expire sooner, so a node without quorum must be reset sooner too. Nobody takes the lock of a node
+/// that has quorum. Such a node gets the real timeout, because a busy machine can hold up the writes
+/// to /etc/pve for longer than the shortened one.
 fn has_expired(silence: Duration) -> bool {
     if silence >= CLIENT_TIMEOUT {
         return true;
@@ -88,7 +89,7 @@ fn has_expired(silence: Duration) -> bool {
         return false;
     }
 
-    // The question waits behind a write that hangs.
+    // Reading /etc/pve blocks while a write there hangs, so a thread asks for the quorum.
     let (sender, answer) = mpsc::channel();
     std::thread::spawn(move || sender.send(etc_pve::is_quorate(&Host::new())).is_ok());
     answer.recv_timeout(CHECK_INTERVAL) == Ok(false)

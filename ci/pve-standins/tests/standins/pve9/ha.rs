@@ -71,10 +71,13 @@ fn cluster_with_resource() -> (Lab, HaDaemons) {
 }
 
 fn wait_for_service(lab: &Lab, node_and_state: &str) {
-    let line = format!("service vm:101 ({node_and_state})");
-    wait_until(&line, || {
+    wait_for_status(lab, &format!("service vm:101 ({node_and_state})"));
+}
+
+fn wait_for_status(lab: &Lab, text: &str) {
+    wait_until(text, || {
         std::thread::sleep(std::time::Duration::from_millis(200));
-        output_of(lab, "node1", "ha-manager status").contains(&line)
+        output_of(lab, "node1", "ha-manager status").contains(text)
     });
 }
 
@@ -103,8 +106,8 @@ fn the_watchdogs_time_is_not_shortened_for_a_node_that_has_quorum() {
     let lrm = Pid::from_raw(daemons.second_lrm.0.id().cast_signed());
     kill(lrm, Signal::SIGSTOP).unwrap();
 
-    // The stall is the fault, and lasts longer than the 12 s that a minute has at this speed.
-    std::thread::sleep(std::time::Duration::from_secs(15));
+    // A report counts as old after 30 s at any speed. The shortened watchdog has only 12 s here.
+    wait_for_status(&lab, "node2 (old timestamp");
     assert!(!lab.path("node2", "was-reset").exists());
 
     lab.must_run("node2", "touch alone && update-views");
